@@ -51,7 +51,7 @@ pub(crate) type CallFuture<T> = BoxFuture<'static, Result<tonic::Response<T>, to
 pub(crate) trait Answer: Any + Send {
     fn error(&self) -> Option<&v1::Error>;
 
-    /// Whether the broker leaves the call to another one. The answer of the last broker counts all the same.
+    /// Whether the broker leaves the call to another one. The response of the last broker counts all the same.
     fn defers(&self) -> bool {
         false
     }
@@ -62,7 +62,7 @@ pub(crate) trait Answer: Any + Send {
     }
 }
 
-macro_rules! answers {
+macro_rules! responses {
     ($($name:ident),* $(,)?) => {
         $(impl $crate::call::Answer for v1::$name {
             fn error(&self) -> Option<&v1::Error> {
@@ -72,7 +72,7 @@ macro_rules! answers {
     };
 }
 pub(crate) use answers;
-answers!(
+responses!(
     InitProducerIdResponse,
     DeleteRecordsResponse,
     CreateTopicResponse,
@@ -111,8 +111,8 @@ fn erase<T: Answer>(mut call: CallFuture<T>) -> AnyCall {
     Box::pin(std::future::poll_fn(move |context| call.as_mut().poll(context).map_ok(erased)))
 }
 
-fn restore<T: Answer>(answer: AnyAnswer) -> T {
-    *(answer.0 as Box<dyn Any>).downcast().expect("an answer has the type of its call")
+fn restore<T: Answer>(response: AnyAnswer) -> T {
+    *(response.0 as Box<dyn Any>).downcast().expect("an answer has the type of its call")
 }
 
 fn attempt<'a>(
@@ -129,9 +129,9 @@ fn attempt<'a>(
         };
         inner.observe(address, outcome.as_ref().ok());
         match outcome {
-            Ok(Ok(answer)) => match Error::from_wire(answer.0.error()) {
-                None => Ok(answer),
-                Some(error) => Err(error.with_registry_code(answer.0.registry_code())),
+            Ok(Ok(response)) => match Error::from_wire(response.0.error()) {
+                None => Ok(response),
+                Some(error) => Err(error.with_registry_code(response.0.registry_code())),
             },
             Ok(Err(status)) => Err(inner.explain_address(address, Error::from_status(&status, address))),
             Err(_) => {
@@ -167,8 +167,8 @@ impl Inner {
                     .call_once(&address, METADATA_TIMEOUT, |mut wire| wire.find_coordinator(request))
                     .await;
                 match found {
-                    Ok(answer) if !answer.endpoint.is_empty() => {
-                        let endpoint: Arc<str> = answer.endpoint.as_str().into();
+                    Ok(response) if !response.endpoint.is_empty() => {
+                        let endpoint: Arc<str> = response.endpoint.as_str().into();
                         self.remember_coordinator(group, endpoint.clone());
                         return Ok(endpoint);
                     }
@@ -216,7 +216,7 @@ impl Inner {
         }
     }
 
-    /// Makes one call to one broker. If no answer arrives within `timeout`, the outcome is unknown.
+    /// Makes one call to one broker. If no response arrives within `timeout`, the outcome is unknown.
     pub(crate) async fn call_once<T: Answer>(
         &self,
         address: &str,
@@ -337,8 +337,8 @@ impl Inner {
                     Err(error) => Err(error),
                 };
                 let error = match attempt {
-                    Ok(answer) if answer.0.defers() && !candidates.is_empty() => continue,
-                    Ok(answer) => return Ok(answer),
+                    Ok(response) if response.0.defers() && !candidates.is_empty() => continue,
+                    Ok(response) => return Ok(response),
                     Err(error) if effect == Effect::ReadOnly && Instant::now() >= deadline => {
                         cause_at_deadline(error, last.take())
                     }

@@ -111,7 +111,7 @@ impl crate::inner::Inner {
     ) -> BoxFuture<'a, Result<FetchedCommits>> {
         Box::pin(async move {
             let topics = self.resolve_all(partitions, Need::default()).await?;
-            let answer = self
+            let response = self
                 .call(
                     format!("offsets of group {group}"),
                     Via::Coordinator(group),
@@ -132,12 +132,12 @@ impl crate::inner::Inner {
                 Some(TopicPartition { topic: topic.name.clone(), partition })
             };
             let mut fetched = FetchedCommits::default();
-            for committed in answer.offsets.into_iter().filter(|o| o.offset >= 0) {
+            for committed in response.offsets.into_iter().filter(|o| o.offset >= 0) {
                 if let Some(tp) = named(&committed.topic_id, committed.partition) {
                     fetched.offsets.insert(tp, parse_commit(committed));
                 }
             }
-            for topic in &answer.unstable {
+            for topic in &response.unstable {
                 fetched.unstable.extend(topic.partitions.iter().filter_map(|p| named(&topic.topic_id, *p)));
             }
             Ok(fetched)
@@ -145,7 +145,7 @@ impl crate::inner::Inner {
     }
 
     /// Commits offsets, with retries. Committing the same offsets twice is harmless, so this is repeated
-    /// after a lost answer. Each offset belongs to the topic whose id is next to it or, without an id, to the
+    /// after a lost response. Each offset belongs to the topic whose id is next to it or, without an id, to the
     /// topic that has the name now. Returns the partitions whose offsets were refused, each with its error;
     /// all others were committed.
     pub(crate) async fn commit_offsets<'a>(
@@ -196,13 +196,13 @@ impl crate::inner::Inner {
             partitions,
             sequence: self.next_commit_sequence(),
         };
-        let answer = self
+        let response = self
             .call_until(end, Via::Coordinator(group), Effect::Idempotent, |mut wire, _| {
                 wire.offset_commit(request.clone())
             })
             .await
             .map_err(|error| error.context(format_args!("commit for group {group}")))?;
-        for partition in &answer.partitions {
+        for partition in &response.partitions {
             let Some(error) = Error::from_wire(partition.error.as_ref()) else { continue };
             let tp = id_from(&partition.topic_id).and_then(|id| asked.get(&(id, partition.partition)));
             let Some(tp) = tp else { return Err(error.context(format_args!("commit for group {group}"))) };

@@ -66,7 +66,7 @@ impl Connection {
     }
 }
 
-/// Number of bytes that a broker may send on one stream before the client has read any. The answer to a fetch
+/// Number of bytes that a broker may send on one stream before the client has read any. The response to a fetch
 /// should fit.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -75,7 +75,7 @@ const FRAME_BYTES: u32 = 1 << 20;
 /// Interval between pings. They detect a broker that is gone although its socket does not show it.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of an answer. A single batch may exceed a fetch's `max_bytes`.
+/// Maximum size of a response. A single batch may exceed a fetch's `max_bytes`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 128 << 20;
 /// Shortest life of a channel that leads to the wrong node. The address may stay wrong, or the metadata be outdated.
 const MISDIRECTED_LIFETIME: Duration = Duration::from_millis(500);

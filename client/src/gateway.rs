@@ -134,12 +134,12 @@ impl Admin {
         let request =
             v1::CountTrafficRequest { principal: principal.to_owned(), traffic, bytes, stage, counted };
         let what = format!("count traffic of {principal}");
-        let answer = self.client.inner.call_service(what, Effect::NotIdempotent, |channel| {
+        let response = self.client.inner.call_service(what, Effect::NotIdempotent, |channel| {
             AccessClient::new(channel).count_traffic(request.clone())
         });
-        let answer = answer.await?;
-        let wait = Duration::from_millis(answer.wait_ms);
-        Ok(match (answer.has_quota, answer.refused) {
+        let response = response.await?;
+        let wait = Duration::from_millis(response.wait_ms);
+        Ok(match (response.has_quota, response.refused) {
             (false, _) => Turn::Unlimited,
             (true, false) => Turn::After(wait),
             (true, true) => Turn::Refused(wait),

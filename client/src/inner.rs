@@ -258,26 +258,26 @@ impl Inner {
                 let is_slow = request.confirmed && began.elapsed() >= METADATA_TIMEOUT;
                 let timeout = if is_slow { SLOW_MAJORITY_TIMEOUT } else { METADATA_TIMEOUT };
                 match self.ask_for_metadata(address, request, timeout).await {
-                    Ok(mut answer) => {
-                        if answer.brokers.is_empty() {
+                    Ok(mut response) => {
+                        if response.brokers.is_empty() {
                             last = Error::new(
                                 ErrorKind::Broker(ErrorCode::ClusterNotReady),
                                 format!("{address} knows no broker of the cluster yet"),
                             );
                             continue;
                         }
-                        if answer.unconfirmed {
+                        if response.unconfirmed {
                             let failed = &candidates[..asked_before];
-                            answer = self.best_response(request, address, answer, failed).await;
+                            response = self.best_response(request, address, response, failed).await;
                         }
-                        let newer = self.metadata.lock().update(&answer)?;
+                        let newer = self.metadata.lock().update(&response)?;
                         if newer {
-                            self.metadata.lock().note_time(&answer, Instant::now());
-                            self.pool.expect_cluster(&answer.cluster_id);
+                            self.metadata.lock().note_time(&response, Instant::now());
+                            self.pool.expect_cluster(&response.cluster_id);
                             self.forget_old_channels();
-                            self.note_confirmation(request, &answer);
+                            self.note_confirmation(request, &response);
                             self.version.send_modify(|version| *version += 1);
-                            return Ok(answer);
+                            return Ok(response);
                         }
                         last = Error::new(
                             ErrorKind::Broker(ErrorCode::ClusterNotReady),
@@ -316,7 +316,7 @@ impl Inner {
         let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
         self.observe(address, outcome.as_ref().ok());
         match outcome {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(Error::from_status(&status, address)),
             Err(_) => Err(Error::timed_out(format!("{address} did not respond within {timeout:?}"))),
         }
@@ -409,8 +409,9 @@ impl Inner {
 
 /// Whether a shared answer covers each of `topics`. A failure is the same for all callers.
 fn has_topics(result: &Result<Arc<v1::MetadataResponse>>, topics: &[String]) -> bool {
-    let has = |answer: &v1::MetadataResponse, name: &String| answer.topics.iter().any(|t| t.name == *name);
-    result.as_ref().map_or(true, |answer| topics.iter().all(|name| has(answer, name)))
+    let has =
+        |response: &v1::MetadataResponse, name: &String| response.topics.iter().any(|t| t.name == *name);
+    result.as_ref().map_or(true, |response| topics.iter().all(|name| has(response, name)))
 }
 
 /// Runs work for which other callers may wait. In the caller's own future it would stop, with the locks that it holds,

@@ -1,8 +1,8 @@
 //! The client's view of the cluster: brokers, topics and leaders. Pure: answers go in, routes come out.
 //!
-//! Invariants (hazard 26): an answer older than the newest one (by `metadata_index`) changes nothing. The
+//! Invariants (hazard 26): a response older than the newest one (by `metadata_index`) changes nothing. The
 //! leader epoch known for a partition of a topic id never decreases. The leader named in a NOT_LEADER answer
-//! is used like an answer if its epoch is newer.
+//! is used like a response if its epoch is newer.
 
 use crate::error::{Error, ErrorCode, LeaderHint, Result};
 use crate::types::{TopicId, id_from};
@@ -151,32 +151,32 @@ pub(crate) struct Metadata {
     names: BTreeMap<TopicId, Arc<str>>,
     /// Maximum batch sizes. They are not part of [`TopicDescription`], because programs build that type.
     max_message_bytes: BTreeMap<TopicId, usize>,
-    /// Time of the last answer about each topic.
+    /// Time of the last response about each topic.
     described_at: BTreeMap<Arc<str>, Instant>,
 }
 
 impl Metadata {
-    /// Applies an answer, and returns whether it was new enough. Topics that it reports as unknown are
+    /// Applies a response, and returns whether it was new enough. Topics that it reports as unknown are
     /// removed.
-    pub(crate) fn update(&mut self, answer: &v1::MetadataResponse) -> Result<bool> {
+    pub(crate) fn update(&mut self, response: &v1::MetadataResponse) -> Result<bool> {
         if !self.cluster_id.is_empty()
-            && !answer.cluster_id.is_empty()
-            && self.cluster_id != answer.cluster_id
+            && !response.cluster_id.is_empty()
+            && self.cluster_id != response.cluster_id
         {
             return Err(Error::protocol(format!(
                 "a broker of cluster {} responded, but this client belongs to cluster {}; check the bootstrap addresses",
-                answer.cluster_id, self.cluster_id
+                response.cluster_id, self.cluster_id
             )));
         }
-        if answer.metadata_index < self.index {
+        if response.metadata_index < self.index {
             return Ok(false);
         }
-        self.cluster_id.clone_from(&answer.cluster_id);
-        self.index = answer.metadata_index;
-        self.brokers = answer.brokers.iter().map(|b| (b.id, Broker::from(b))).collect();
-        let reachable = answer.brokers.iter().filter(|b| !b.grpc.is_empty());
+        self.cluster_id.clone_from(&response.cluster_id);
+        self.index = response.metadata_index;
+        self.brokers = response.brokers.iter().map(|b| (b.id, Broker::from(b))).collect();
+        let reachable = response.brokers.iter().filter(|b| !b.grpc.is_empty());
         self.addresses = reachable.map(|b| (b.id, Arc::from(b.grpc.as_str()))).collect();
-        for info in &answer.topics {
+        for info in &response.topics {
             match TopicDescription::parse(info) {
                 Ok(topic) => {
                     self.max_message_bytes.insert(topic.id, max_message_bytes(info));
@@ -197,7 +197,7 @@ impl Metadata {
             if old.id == topic.id {
                 for (known, new) in old.partitions.iter().zip(&mut topic.partitions) {
                     if known.leader_epoch > new.leader_epoch {
-                        // A refusal named the leader of a later election than this answer knows of.
+                        // A refusal named the leader of a later election than this response knows of.
                         (new.leader, new.leader_epoch) = (known.leader, known.leader_epoch);
                     }
                 }
@@ -210,9 +210,9 @@ impl Metadata {
         self.topics.insert(topic.name.clone(), Arc::new(topic));
     }
 
-    /// Notes the time of an answer that was applied.
-    pub(crate) fn note_time(&mut self, answer: &v1::MetadataResponse, now: Instant) {
-        for info in answer.topics.iter().filter(|info| !info.partitions.is_empty()) {
+    /// Notes the time of a response that was applied.
+    pub(crate) fn note_time(&mut self, response: &v1::MetadataResponse, now: Instant) {
+        for info in response.topics.iter().filter(|info| !info.partitions.is_empty()) {
             if let Some(topic) = self.topics.get(info.name.as_str()) {
                 self.described_at.insert(topic.name.clone(), now);
             }

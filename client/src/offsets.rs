@@ -45,15 +45,15 @@ impl crate::Client {
                 requests.push(self.list_together(wanted, indices));
             }
             let mut found = BTreeMap::new();
-            let mut answers = stream::iter(requests).buffered(REQUESTS_MAX);
-            while let Some(answer) = answers.next().await {
-                found.extend(answer?);
+            let mut responses = stream::iter(requests).buffered(REQUESTS_MAX);
+            while let Some(response) = responses.next().await {
+                found.extend(response?);
             }
             let rest: Vec<_> = (0..wanted.len()).filter(|index| !found.contains_key(index)).collect();
             let requests: Vec<_> = rest.iter().map(|&index| self.list_one(&wanted[index])).collect();
-            let mut answers = stream::iter(requests).buffered(REQUESTS_MAX);
+            let mut responses = stream::iter(requests).buffered(REQUESTS_MAX);
             for index in rest {
-                found.insert(index, answers.next().await.expect("each request has a result")?);
+                found.insert(index, responses.next().await.expect("each request has a result")?);
             }
             Ok(found.into_iter().map(|(index, offset)| (wanted[index].0.clone(), offset)).collect())
         })
@@ -115,7 +115,7 @@ impl crate::Client {
             }
         };
         let via = Via::Leader(&first.topic, first.partition);
-        let answer = self
+        let response = self
             .inner
             .call(format!("look up an offset of {first}"), via, Effect::ReadOnly, |mut wire, _| {
                 let partitions = indices.iter().map(|&index| question(index)).collect();
@@ -128,7 +128,7 @@ impl crate::Client {
             })
             .await?;
         let mut offsets = Vec::new();
-        for (&index, found) in indices.iter().zip(&answer.partitions) {
+        for (&index, found) in indices.iter().zip(&response.partitions) {
             let asked = question(index);
             let fits = asked.topic_id == found.topic_id && asked.partition == found.partition;
             if fits && Error::from_wire(found.error.as_ref()).is_none() {
@@ -170,7 +170,7 @@ impl crate::Client {
                 return Ok(ListedOffset { offset: Some(offset), timestamp_ms: None, leader_epoch: None });
             }
             let isolation = self.isolation_for(spec).wire();
-            let answer = self
+            let response = self
                 .inner
                 .call(
                     format!("look up an offset of {tp}"),
@@ -194,7 +194,7 @@ impl crate::Client {
                     },
                 )
                 .await?;
-            let found = answer.partitions.first().ok_or_else(|| {
+            let found = response.partitions.first().ok_or_else(|| {
                 Error::protocol(format!("the leader of {tp} left the partition out of its response"))
             })?;
             Ok(listed(found))

@@ -78,7 +78,7 @@ impl Inner {
                 let error = match asked {
                     Ok(Ok(topic)) if need.is_met_by(&topic) => return Ok(topic),
                     Ok(Ok(topic)) if confirmed => return Err(no_partition(&topic, need)),
-                    // This broker may lag. The topic is cached now, so the next answer is a confirmed one.
+                    // This broker may lag. The topic is cached now, so the next response is a confirmed one.
                     Ok(Ok(_)) => continue,
                     Ok(Err(error)) => error,
                     Err(_) => {
@@ -136,7 +136,7 @@ impl Inner {
         let mut last = Error::timed_out("no broker described the topics in time");
         loop {
             match tokio::time::timeout_at(deadline, self.fetch_metadata(&request)).await {
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => {
                     last = error.clone().give_up("gave up at the timeout");
                     self.pause(&mut backoff, deadline, error).await?;
@@ -155,8 +155,8 @@ impl Inner {
             let name = name.to_owned();
             self.one_at_a_time(async move { inner.ask_alone(&name, need, false).await }).await?;
         } else {
-            let answer = self.refreshed(&[name.to_owned()]).await?;
-            check_topic(&answer, name)?;
+            let response = self.refreshed(&[name.to_owned()]).await?;
+            check_topic(&response, name)?;
         }
         // A later answer may have replaced the topic, or removed it.
         self.metadata.lock().topic(name).ok_or_else(|| {
@@ -182,8 +182,8 @@ impl Inner {
 }
 
 /// Returns the error that a response has for a topic.
-fn check_topic(answer: &v1::MetadataResponse, name: &str) -> Result<()> {
-    if let Some(info) = answer.topics.iter().find(|topic| topic.name == name) {
+fn check_topic(response: &v1::MetadataResponse, name: &str) -> Result<()> {
+    if let Some(info) = response.topics.iter().find(|topic| topic.name == name) {
         TopicDescription::parse(info)?;
     }
     Ok(())

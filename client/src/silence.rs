@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// Age of a call at its first question, and the interval between further ones.
 const FIRST_QUESTION: Duration = Duration::from_millis(900);
 const QUESTION_PERIOD: Duration = Duration::from_millis(600);
-/// Time for which all calls of a client share an answer.
+/// Time for which all calls of a client share a response.
 const SHARED_FOR: Duration = Duration::from_millis(200);
 /// Time for a fenced broker to show that it still works.
 const LAST_CHANCE: Duration = Duration::from_millis(200);

@@ -2,7 +2,7 @@
 //! producer and the consumer each drive their streams from one task.
 //!
 //! ```text
-//!  Closed ──open──► Opening ──answered──► Open ──ended, broken, or an answer overdue──► Closed (with a delay)
+//!  Closed ──open──► Opening ──answered──► Open ──ended, broken, or a response overdue──► Closed (with a delay)
 //!                      └──────────failed, nothing was sent───────────────────────────────►
 //! ```
 //!
@@ -45,7 +45,7 @@ const PROBE_DELAY_MAX: Duration = Duration::from_secs(30);
 pub(crate) trait Kind: 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
-    /// Data about a request that is returned with its answer.
+    /// Data about a request that is returned with its response.
     type Ticket;
 
     fn open(
@@ -56,7 +56,7 @@ pub(crate) trait Kind: 'static {
     fn response_id(response: &Self::Response) -> u64;
     /// Returns the partitions of the request of this ticket.
     fn partitions(ticket: &Self::Ticket) -> impl Iterator<Item = (TopicId, i32)>;
-    /// Whether the answer belongs to the request of this ticket.
+    /// Whether the response belongs to the request of this ticket.
     fn fits(ticket: &Self::Ticket, response: &Self::Response) -> bool;
     /// Time for which the broker holds back the next request, because this client exceeds its quota.
     fn throttled(_response: &Self::Response) -> Duration {
@@ -366,9 +366,9 @@ async fn probe(inner: Arc<Inner>, address: Arc<str>, has_requests: bool) -> Opti
     // A request without topics adds next to no load to a cluster that is only slow.
     let request = v1::MetadataRequest::default();
     // The doubt alone does not put this broker last: leaders that wait for a frozen follower are doubted, too.
-    let answer = inner.fetch_metadata_avoiding(Some(&address), &request).await;
-    let answer = answer.inspect_err(|error| inner.note_retry(error)).ok()?;
-    let broker = answer.brokers.iter().find(|broker| broker.fenced && *broker.grpc == *address)?.id;
+    let response = inner.fetch_metadata_avoiding(Some(&address), &request).await;
+    let response = response.inspect_err(|error| inner.note_retry(error)).ok()?;
+    let broker = response.brokers.iter().find(|broker| broker.fenced && *broker.grpc == *address)?.id;
     let leads = inner.metadata.lock().is_leader(broker);
     if has_requests || leads {
         inner.refresh(&[]).await.ok()?;

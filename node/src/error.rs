@@ -215,7 +215,7 @@ pub enum ServeError {
         "links need metadata version 7; run `strandline cluster upgrade` when all nodes run this release"
     )]
     LinksUnavailable,
-    /// A request to the other cluster of a link failed or got no answer. A retry may succeed.
+    /// A request to the other cluster of a link failed or got no response. A retry may succeed.
     #[error("{0}")]
     OtherCluster(String),
     /// An order for a link does not fit its state. Nothing was changed, and a retry fails again.

@@ -21,8 +21,8 @@ async fn topic(client: &mut StrandlineClient<Channel>, above: i32) -> TopicInfo 
     let until = Instant::now() + Duration::from_secs(30);
     loop {
         let request = MetadataRequest { topics: vec!["t".to_owned()], ..Default::default() };
-        let mut answer = client.metadata(request).await.unwrap().into_inner();
-        let topic = answer.topics.remove(0);
+        let mut response = client.metadata(request).await.unwrap().into_inner();
+        let topic = response.topics.remove(0);
         if let [partition] = &topic.partitions[..]
             && partition.leader.is_some()
             && partition.isr.len() == 3
@@ -53,9 +53,9 @@ async fn produce(nodes: &[Node], topic: &TopicInfo, value: &str) {
     };
     let leader = topic.partitions[0].leader.unwrap();
     let mut client = client(&nodes[leader as usize - 1], 3).await;
-    let mut answers = client.produce(tokio_stream::once(request)).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().expect("a request is answered");
-    assert!(answer.partitions[0].error.is_none(), "{answer:?}");
+    let mut responses = client.produce(tokio_stream::once(request)).await.unwrap().into_inner();
+    let response = responses.message().await.unwrap().expect("a request is answered");
+    assert!(response.partitions[0].error.is_none(), "{response:?}");
 }
 
 /// Returns the segments of the only log on the disk of `node`, in order.

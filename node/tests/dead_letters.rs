@@ -292,7 +292,7 @@ fn a_failover_repeats_a_letter_with_its_id_so_that_dedup_can_drop_it() {
             others.retain(|(_, node)| !needed.contains(node));
             user.send([job("a").partition(others[0].0)]).await;
             let job = user.client.queue(JOBS, GROUP).await.unwrap().next().await.unwrap().unwrap();
-            // A follower delays the answer for the letter until its sender is dead.
+            // A follower delays the response for the letter until its sender is dead.
             nodes[others[1].1].hang(Duration::from_millis(800));
             job.reject("broken").await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;

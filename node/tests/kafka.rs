@@ -29,10 +29,10 @@ fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connectio
         let mut bytes = vec![0, 0, 0, 12, 0, 18, 0, 99, 0, 0, 0, 5, 0xff, 0xff];
         bytes.extend([0, 0]);
         wire.stream.write_all(&bytes).await.unwrap();
-        let mut answer = wire.frame().await.unwrap();
-        assert_eq!(answer.get_i32(), 5, "the correlation id, and no flexible header");
-        let versions = ApiVersionsResponse::decode(&mut answer, 0).unwrap();
-        assert_eq!((versions.error_code, answer.remaining()), (UnsupportedVersion.code(), 0));
+        let mut response = wire.frame().await.unwrap();
+        assert_eq!(response.get_i32(), 5, "the correlation id, and no flexible header");
+        let versions = ApiVersionsResponse::decode(&mut response, 0).unwrap();
+        assert_eq!((versions.error_code, response.remaining()), (UnsupportedVersion.code(), 0));
 
         for version in 0..=4 {
             let hello = ApiVersionsRequest::default();
@@ -65,8 +65,8 @@ fn any_request_may_be_large_on_a_new_connection_and_unsupported_ones_end_it() {
         // kafkajs, @platformatic/kafka and kafka-python 2.0 introduce themselves on one connection only, and begin
         // others with records, or with the assignments or offsets of a large group.
         let mut stranger = Wire::connect(node).await;
-        let answer = stranger.ask(9, &large).await;
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, UnknownTopicOrPartition.code());
+        let response = stranger.ask(9, &large).await;
+        assert_eq!(response.responses[0].partition_responses[0].error_code, UnknownTopicOrPartition.code());
         let committed = |n| {
             let partition = OffsetCommitRequestPartition::default().with_partition_index(0);
             let partitions = vec![partition.with_committed_offset(1)];
@@ -76,8 +76,8 @@ fn any_request_may_be_large_on_a_new_connection_and_unsupported_ones_end_it() {
         let commit = OffsetCommitRequest::default().with_group_id(GroupId(text("g")));
         let commit =
             commit.with_generation_id_or_member_epoch(-1).with_topics((0..1000).map(committed).collect());
-        let answer = Wire::connect(node).await.ask(8, &commit).await;
-        assert_eq!(answer.topics.len(), 1000);
+        let response = Wire::connect(node).await.ask(8, &commit).await;
+        assert_eq!(response.topics.len(), 1000);
         let mut known = Wire::introduced(node).await;
         for garbage in [
             &[0xff, 0xff, 0xff, 0xff, 1, 2][..],
@@ -236,8 +236,8 @@ fn invalid_batches_are_refused_with_specific_codes() {
             (-1, 3, zstd, UnsupportedCompressionType),
             (7, 9, batch(&["a"]), InvalidRequiredAcks),
         ] {
-            let answer = wire.ask(version, &produce("t", 0, acks, records)).await;
-            let partition = &answer.responses[0].partition_responses[0];
+            let response = wire.ask(version, &produce("t", 0, acks, records)).await;
+            let partition = &response.responses[0].partition_responses[0];
             assert_eq!((partition.error_code, partition.base_offset), (code.code(), -1), "{code:?}");
         }
         // None of these batches was appended.
@@ -444,8 +444,8 @@ fn a_client_over_its_quota_is_throttled() {
         assert_eq!((entries.len(), entries[0].values[0].value), (1, 100_000.0));
         // One second's worth of bytes is free. The rest is throttled, at 100 bytes per millisecond.
         let large = "x".repeat(110_000);
-        let answer = wire.ask(9, &produce("t", 0, -1, batch(&[&large]))).await;
-        assert!((1..=200).contains(&answer.throttle_time_ms), "{}", answer.throttle_time_ms);
+        let response = wire.ask(9, &produce("t", 0, -1, batch(&[&large]))).await;
+        assert!((1..=200).contains(&response.throttle_time_ms), "{}", response.throttle_time_ms);
         // The client gets its response at once, but its next request is read later.
         let next = wire.ask(9, &produce("t", 0, -1, batch(&["b"]))).await;
         assert_eq!(next.responses[0].partition_responses[0].error_code, 0);

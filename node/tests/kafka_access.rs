@@ -29,18 +29,18 @@ async fn plain(wire: &mut Wire, user: &str, password: &str) -> SaslAuthenticateR
     send(wire, format!("\0{user}\0{password}").as_bytes()).await
 }
 
-/// The client's side of SCRAM. Returns the last answer.
+/// The client's side of SCRAM. Returns the last response.
 async fn scram(wire: &mut Wire, sha512: bool, user: &str, password: &str) -> SaslAuthenticateResponse {
     let mechanism = if sha512 { ScramMechanism::ScramSha512 } else { ScramMechanism::ScramSha256 };
     let scram = Scram { mechanism, user, password, nonce: "nonce" };
     let login = Login::Scram(scram);
     begin(wire, login.mechanism()).await;
-    let answer = send(wire, login.first_message().as_bytes()).await;
-    assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-    let (proof, verifier) = scram.prove(&String::from_utf8_lossy(&answer.auth_bytes)).unwrap();
-    let answer = send(wire, proof.as_bytes()).await;
-    assert!(answer.error_code != 0 || answer.auth_bytes == verifier, "{answer:?}");
-    answer
+    let response = send(wire, login.first_message().as_bytes()).await;
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+    let (proof, verifier) = scram.prove(&String::from_utf8_lossy(&response.auth_bytes)).unwrap();
+    let response = send(wire, proof.as_bytes()).await;
+    assert!(response.error_code != 0 || response.auth_bytes == verifier, "{response:?}");
+    response
 }
 
 #[test]
@@ -56,23 +56,23 @@ fn every_mechanism_with_a_password_logs_in_and_a_wrong_one_looks_like_an_unknown
             {
                 for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
                     let mut wire = Wire::introduced(node).await;
-                    let answer = match mechanism {
+                    let response = match mechanism {
                         "PLAIN" => plain(&mut wire, user, password).await,
                         other => scram(&mut wire, other.ends_with("512"), user, password).await,
                     };
                     assert_eq!(
-                        answer.error_code == 0,
+                        response.error_code == 0,
                         works,
                         "{mechanism} {user} {:?}",
-                        answer.error_message
+                        response.error_message
                     );
                     if works {
                         let cluster =
                             wire.ask(1, &DescribeClusterRequest::default().with_endpoint_type(1)).await;
                         assert_eq!(cluster.brokers.len(), 1);
                     } else {
-                        assert_eq!(answer.error_code, SaslAuthenticationFailed.code());
-                        texts.push(answer.error_message.unwrap().to_string());
+                        assert_eq!(response.error_code, SaslAuthenticationFailed.code());
+                        texts.push(response.error_message.unwrap().to_string());
                         assert!(wire.frame().await.is_none(), "the connection ends");
                     }
                 }
@@ -137,8 +137,8 @@ fn a_password_of_one_mechanism_is_enough_for_plain() {
             let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
             assert_eq!(admin.ask(0, &request).await.results[0].error_code, 0);
             for (password, works) in [("new", true), ("old", true), ("other", false)] {
-                let answer = plain(&mut Wire::introduced(node).await, "alice", password).await;
-                assert_eq!(answer.error_code == 0, works, "{password}");
+                let response = plain(&mut Wire::introduced(node).await, "alice", password).await;
+                assert_eq!(response.error_code == 0, works, "{password}");
             }
             let mut by_plain = log_in(node, "alice", "new").await;
             set_password(&mut admin, "alice", "newest").await;
@@ -177,8 +177,11 @@ fn before_a_login_only_its_requests_are_served() {
             assert!(wire.frame().await.is_none());
             let mut wire = Wire::introduced(node).await;
             let unknown = SaslHandshakeRequest::default().with_mechanism(text("GSSAPI"));
-            let answer = wire.ask(1, &unknown).await;
-            assert_eq!((answer.error_code, answer.mechanisms.len()), (UnsupportedSaslMechanism.code(), 4));
+            let response = wire.ask(1, &unknown).await;
+            assert_eq!(
+                (response.error_code, response.mechanisms.len()),
+                (UnsupportedSaslMechanism.code(), 4)
+            );
             assert_eq!(send(&mut wire, b"\0a\0b").await.error_code, IllegalSaslState.code());
             // Version 0 of the handshake: the messages follow without a request around them.
             let mut wire = Wire::introduced(node).await;
@@ -328,10 +331,10 @@ fn tokens_log_in_if_key_issuer_audience_and_time_are_right() {
                 begin(&mut wire, "OAUTHBEARER").await;
                 let message = format!("n,,\x01auth=Bearer {}\x01\x01", token(&ours, header, &good));
                 // Without keys, no token can be refused for good.
-                let answer = try_send(&mut wire, message.as_bytes()).await;
-                if let Some(answer) = answer {
-                    assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-                    assert!(answer.session_lifetime_ms > 500_000, "{answer:?}");
+                let response = try_send(&mut wire, message.as_bytes()).await;
+                if let Some(response) = response {
+                    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+                    assert!(response.session_lifetime_ms > 500_000, "{response:?}");
                     assert!(
                         wire.ask(12, &MetadataRequest::default().with_topics(None)).await.topics.is_empty()
                     );
@@ -352,9 +355,10 @@ fn tokens_log_in_if_key_issuer_audience_and_time_are_right() {
             ] {
                 let mut wire = Wire::introduced(node).await;
                 begin(&mut wire, "OAUTHBEARER").await;
-                let answer = send(&mut wire, format!("n,,\x01auth=Bearer {token}\x01\x01").as_bytes()).await;
-                let message = answer.error_message.unwrap_or_default().to_string();
-                assert_eq!(answer.error_code, SaslAuthenticationFailed.code(), "{why}");
+                let response =
+                    send(&mut wire, format!("n,,\x01auth=Bearer {token}\x01\x01").as_bytes()).await;
+                let message = response.error_message.unwrap_or_default().to_string();
+                assert_eq!(response.error_code, SaslAuthenticationFailed.code(), "{why}");
                 assert!(message.contains(why), "{why}: {message}");
             }
         },

@@ -103,7 +103,7 @@ struct Conversation {
     times: Regex,
     /// Remains of the ignored fields in a printed response.
     gaps: Regex,
-    answers: Vec<(String, String)>,
+    responses: Vec<(String, String)>,
 }
 
 impl Conversation {
@@ -112,16 +112,16 @@ impl Conversation {
         let times = Regex::new("\\b\\d{13}\\b").unwrap();
         let gaps = Regex::new(",? +\\}").unwrap();
         let wire = broker.connect().await;
-        Conversation { broker, wire, ignored, times, gaps, answers: Vec::new() }
+        Conversation { broker, wire, ignored, times, gaps, responses: Vec::new() }
     }
 
-    fn note(&mut self, label: &str, answer: &impl Debug) {
-        assert!(self.answers.iter().all(|(known, _)| known != label), "{label} is asked twice");
-        let answer = format!("{answer:?}");
-        let answer = self.ignored.replace_all(&answer, "");
-        let answer = self.times.replace_all(&answer, "TIME");
-        let answer = self.gaps.replace_all(&answer, " }").replace(" { }", "");
-        self.answers.push((label.to_owned(), answer));
+    fn note(&mut self, label: &str, response: &impl Debug) {
+        assert!(self.responses.iter().all(|(known, _)| known != label), "{label} is asked twice");
+        let response = format!("{response:?}");
+        let response = self.ignored.replace_all(&response, "");
+        let response = self.times.replace_all(&response, "TIME");
+        let response = self.gaps.replace_all(&response, " }").replace(" { }", "");
+        self.responses.push((label.to_owned(), response));
     }
 
     /// Sends a request, and records its response or that the connection was closed.
@@ -129,24 +129,24 @@ impl Conversation {
     where
         Q::Response: Debug,
     {
-        let answer = self.quietly(version, request).await;
-        match &answer {
-            Some(answer) => self.note(label, answer),
+        let response = self.quietly(version, request).await;
+        match &response {
+            Some(response) => self.note(label, response),
             None => self.note(label, &"the connection is closed"),
         }
-        answer
+        response
     }
 
     /// Like [`Conversation::ask`] for a produce request. Ignores the log start offset, which Kafka includes
     /// only with some errors.
     async fn produce(&mut self, label: &str, request: &ProduceRequest) {
-        let mut answer = self.quietly(9, request).await.expect("an answer");
-        for partition in answer.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
+        let mut response = self.quietly(9, request).await.expect("an answer");
+        for partition in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
             if partition.error_code != 0 {
                 partition.log_start_offset = -1;
             }
         }
-        self.note(label, &answer);
+        self.note(label, &response);
     }
 
     async fn quietly<Q: Request>(&mut self, version: i16, request: &Q) -> Option<Q::Response> {
@@ -277,8 +277,8 @@ async fn topics(client: &mut Conversation) {
             create_topic("both", 1, 1, &[("cleanup.policy", "compact,delete")]),
         ),
     ] {
-        let answer = client.quietly(7, &request).await.unwrap();
-        let created = &answer.topics[0];
+        let response = client.quietly(7, &request).await.unwrap();
+        let created = &response.topics[0];
         client.note(label, &(created.error_code, created.num_partitions, created.replication_factor));
     }
     let again = client.quietly(7, &create_topic("lz4", 1, 1, &[])).await.unwrap();
@@ -460,15 +460,15 @@ async fn descriptions(client: &mut Conversation) {
         MetadataRequest::default().with_topics(Some(vec![named])).with_allow_auto_topic_creation(false)
     };
     for (label, name) in [("metadata of a topic", "d"), ("metadata of a topic that does not exist", "none")] {
-        let answer = client.quietly(12, &named(name)).await.unwrap();
-        client.note(label, &answer.topics);
+        let response = client.quietly(12, &named(name)).await.unwrap();
+        client.note(label, &response.topics);
     }
     let operations = named("d").with_include_topic_authorized_operations(true);
-    let answer = client.quietly(12, &operations).await.unwrap();
-    client.note("authorized operations of a topic", &answer.topics[0].topic_authorized_operations);
+    let response = client.quietly(12, &operations).await.unwrap();
+    client.note("authorized operations of a topic", &response.topics[0].topic_authorized_operations);
     let cluster = DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
-    let answer = client.quietly(1, &cluster).await.unwrap();
-    client.note("authorized operations of the cluster", &answer.cluster_authorized_operations);
+    let response = client.quietly(1, &cluster).await.unwrap();
+    client.note("authorized operations of the cluster", &response.cluster_authorized_operations);
 }
 
 async fn groups(client: &mut Conversation) {
@@ -487,8 +487,8 @@ async fn groups(client: &mut Conversation) {
         client.ask(label, 4, &key).await;
     }
     for _ in 0..100 {
-        let answer = client.quietly(8, &commits("warm-up", "", -1, "r", 1)).await.unwrap();
-        if answer.topics[0].partitions[0].error_code == 0 {
+        let response = client.quietly(8, &commits("warm-up", "", -1, "r", 1)).await.unwrap();
+        if response.topics[0].partitions[0].error_code == 0 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -556,15 +556,15 @@ async fn converse(broker: Broker) -> Vec<(String, String)> {
     reading(&mut client).await;
     groups(&mut client).await;
     descriptions(&mut client).await;
-    client.answers
+    client.responses
 }
 
 #[test]
 fn responses_match_apache_kafka_except_for_listed_differences() {
     if let Ok(address) = std::env::var("KAFKA_ANSWERS_FROM") {
         let real_time = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let answers = real_time.block_on(converse(Broker::Kafka(address)));
-        let lines = answers.iter().map(|(label, answer)| format!("{label}\n    {answer}\n"));
+        let responses = real_time.block_on(converse(Broker::Kafka(address)));
+        let lines = responses.iter().map(|(label, response)| format!("{label}\n    {response}\n"));
         std::fs::write(file(), lines.collect::<String>()).unwrap();
     }
     let stored = std::fs::read_to_string(file()).expect("Kafka's answers are stored");
@@ -574,12 +574,12 @@ fn responses_match_apache_kafka_except_for_listed_differences() {
     node.start();
     let ours = block_on(converse(Broker::Strandline(node)));
     let mut wrong = String::new();
-    for (label, answer) in &ours {
+    for (label, response) in &ours {
         let theirs = kafka.get(label.as_str()).copied().unwrap_or("no answer of Kafka is stored");
         let listed = DIFFERENCES.iter().any(|(known, _)| known == label);
-        if (theirs == answer) == listed {
+        if (theirs == response) == listed {
             let why = if listed { "is listed as a difference and is none" } else { "differs" };
-            wrong += &format!("{label}: {why}\n  Kafka:      {theirs}\n  Strandline: {answer}\n");
+            wrong += &format!("{label}: {why}\n  Kafka:      {theirs}\n  Strandline: {response}\n");
         }
     }
     assert!(wrong.is_empty(), "\n{wrong}");

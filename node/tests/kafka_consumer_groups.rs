@@ -72,8 +72,8 @@ fn offsets(member: Option<&str>, epoch: i32) -> OffsetFetchRequest {
 }
 
 /// Returns the number of partitions in an assignment.
-fn assigned(answer: &ConsumerGroupHeartbeatResponse) -> Option<usize> {
-    let assignment = answer.assignment.as_ref()?;
+fn assigned(response: &ConsumerGroupHeartbeatResponse) -> Option<usize> {
+    let assignment = response.assignment.as_ref()?;
     Some(assignment.topic_partitions.iter().map(|t| t.partitions.len()).sum())
 }
 

@@ -175,10 +175,10 @@ fn a_waiting_fetch_returns_when_records_arrive_and_later_requests_follow_it() {
             wire.send(9, &produce("t", 0, 1, batch(&["e"]))).await,
         ]
         .into();
-        let (correlation, answer) = wire.receive::<ProduceRequest>(9).await;
-        assert_eq!((correlation, answer.responses[0].partition_responses[0].base_offset), (sent[0], 2));
-        let (correlation, answer) = wire.receive::<ProduceRequest>(9).await;
-        assert_eq!((correlation, answer.responses[0].partition_responses[0].base_offset), (sent[2], 4));
+        let (correlation, response) = wire.receive::<ProduceRequest>(9).await;
+        assert_eq!((correlation, response.responses[0].partition_responses[0].base_offset), (sent[0], 2));
+        let (correlation, response) = wire.receive::<ProduceRequest>(9).await;
+        assert_eq!((correlation, response.responses[0].partition_responses[0].base_offset), (sent[2], 4));
     });
 }
 

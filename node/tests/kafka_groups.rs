@@ -116,8 +116,8 @@ fn offsets_committed_over_one_protocol_are_visible_over_the_other() {
         let mut sdk = client(node, 1).await;
         wire.create_topic("t", 1, &[]).await;
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["a", "b"]))).await;
-        let answer = wire.ask(7, &commit("", -1, "t", 1)).await;
-        assert_eq!(answer.topics[0].partitions[0].error_code, 0, "a simple consumer's commit");
+        let response = wire.ask(7, &commit("", -1, "t", 1)).await;
+        assert_eq!(response.topics[0].partitions[0].error_code, 0, "a simple consumer's commit");
         let all = v1::OffsetFetchRequest { group: "g".into(), all: true, ..Default::default() };
         let seen = sdk.offset_fetch(all).await.unwrap().into_inner().offsets;
         assert_eq!((seen[0].offset, &*seen[0].metadata), (1, "a note"));
@@ -152,8 +152,8 @@ fn offsets_committed_over_one_protocol_are_visible_over_the_other() {
             assert_eq!(fetched.topics[0].partitions[0].committed_offset, 2);
         }
         // kafkajs commits -2 when its offset is out of range, and then reads from the start.
-        let answer = wire.ask(7, &commit("", -1, "t", -2)).await;
-        assert_eq!(answer.topics[0].partitions[0].error_code, 0);
+        let response = wire.ask(7, &commit("", -1, "t", -2)).await;
+        assert_eq!(response.topics[0].partitions[0].error_code, 0);
         let fetched = wire.ask(8, &request).await.groups;
         assert_eq!(fetched[0].topics[0].partitions[0].committed_offset, -2);
         assert_eq!(fetched[1].topics[0].partitions[0].committed_offset, -2);

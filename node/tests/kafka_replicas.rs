@@ -146,11 +146,11 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         let until = Instant::now() + DEADLINE;
         // The leader names the follower once it is in sync.
         let named = loop {
-            let answer = leading.ask(11, &near(0)).await.responses[0].partitions[0].clone();
-            if answer.preferred_read_replica.0 >= 0 {
-                break answer;
+            let response = leading.ask(11, &near(0)).await.responses[0].partitions[0].clone();
+            if response.preferred_read_replica.0 >= 0 {
+                break response;
             }
-            assert!(Instant::now() < until, "no replica in the rack was named: {answer:?}");
+            assert!(Instant::now() < until, "no replica in the rack was named: {response:?}");
         };
         assert_eq!(named.preferred_read_replica.0 as usize, follower + 1);
         assert_eq!((named.error_code, named.records), (0, Some(Bytes::new())));

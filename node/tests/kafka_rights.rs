@@ -10,7 +10,7 @@ use kafka_protocol::messages::*;
 use strandline_kafka::acl::{ALLOW, ANY, CLUSTER, GROUP, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 
-/// Asks for something with the request of this key. Returns the error codes in the answer, and how much it
+/// Asks for something with the request of this key. Returns the error codes in the response, and how much it
 /// lists.
 async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
     use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -33,8 +33,8 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
     let one = |code: i16| (vec![code], 1);
     match key {
         ApiKey::Produce => {
-            let answer = wire.ask(9, &produce("t", 0, -1, batch(&["x"]))).await;
-            one(answer.responses[0].partition_responses[0].error_code)
+            let response = wire.ask(9, &produce("t", 0, -1, batch(&["x"]))).await;
+            one(response.responses[0].partition_responses[0].error_code)
         }
         ApiKey::Fetch => one(wire.ask(11, &fetch("t", 0, 0)).await.responses[0].partitions[0].error_code),
         ApiKey::ListOffsets => {
@@ -76,8 +76,8 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             one(wire.ask(5, &request).await.groups[0].error_code)
         }
         ApiKey::ListGroups => {
-            let answer = wire.ask(4, &ListGroupsRequest::default()).await;
-            (vec![answer.error_code], answer.groups.len())
+            let response = wire.ask(4, &ListGroupsRequest::default()).await;
+            (vec![response.error_code], response.groups.len())
         }
         ApiKey::CreateTopics => one(wire.create_topic("new", 1, &[]).await),
         ApiKey::DeleteTopics => {
@@ -205,8 +205,8 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         ApiKey::UpdateFeatures => one(wire.ask(1, &UpdateFeaturesRequest::default()).await.error_code),
         ApiKey::DescribeCluster => {
             let request = DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
-            let answer = wire.ask(0, &request).await;
-            (vec![answer.error_code], answer.cluster_authorized_operations as usize)
+            let response = wire.ask(0, &request).await;
+            (vec![response.error_code], response.cluster_authorized_operations as usize)
         }
         ApiKey::DescribeProducers => {
             let of = ProducersOf::default().with_name(topic_name("t")).with_partition_indexes(vec![0]);
@@ -221,9 +221,9 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             let of =
                 add_partitions_to_txn_request::AddPartitionsToTxnTopic::default().with_name(topic_name("t"));
             let request = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id());
-            let answer =
+            let response =
                 wire.ask(3, &request.with_v3_and_below_topics(vec![of.with_partitions(vec![0])])).await;
-            one(answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
+            one(response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
         }
         ApiKey::AddOffsetsToTxn => {
             let request =
@@ -247,8 +247,8 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             one(wire.ask(0, &request).await.transaction_states[0].error_code)
         }
         ApiKey::ListTransactions => {
-            let answer = wire.ask(1, &ListTransactionsRequest::default()).await;
-            (vec![answer.error_code], answer.transaction_states.len())
+            let response = wire.ask(1, &ListTransactionsRequest::default()).await;
+            (vec![response.error_code], response.transaction_states.len())
         }
         ApiKey::ConsumerGroupHeartbeat => {
             let request =
@@ -344,8 +344,8 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
             assert!(!refusals.contains(&try_request(&mut eve, ApiKey::Heartbeat).await.0[0]));
             assert!(refusals.contains(&try_request(&mut eve, ApiKey::DescribeQuorum).await.0[0]));
             let wrong = rule("eve", CLUSTER, LITERAL, "another", READ, ALLOW);
-            let answer = admin.ask(3, &CreateAclsRequest::default().with_creations(vec![wrong])).await;
-            assert_eq!(answer.results[0].error_code, InvalidRequest.code());
+            let response = admin.ask(3, &CreateAclsRequest::default().with_creations(vec![wrong])).await;
+            assert_eq!(response.results[0].error_code, InvalidRequest.code());
         },
     );
 }

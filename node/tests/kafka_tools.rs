@@ -100,7 +100,7 @@ fn a_topic_accepts_the_newest_keys_of_kafka_and_names_the_brokers_keys_as_synony
     });
 }
 
-/// Repeats DescribeQuorum until the answer meets the condition. No answer may give a voter a negative lag.
+/// Repeats DescribeQuorum until the response meets the condition. No response may give a voter a negative lag.
 async fn quorum(wire: &mut Wire, is_so: impl Fn(&PartitionData) -> bool) -> PartitionData {
     use describe_quorum_request::{PartitionData as Asked, TopicData};
     let of = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
@@ -108,16 +108,16 @@ async fn quorum(wire: &mut Wire, is_so: impl Fn(&PartitionData) -> bool) -> Part
         DescribeQuorumRequest::default().with_topics(vec![of.with_partitions(vec![Asked::default()])]);
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let answer = wire.ask(2, &request).await;
-        if answer.error_code != NotLeaderOrFollower.code() {
-            let found = &answer.topics[0].partitions[0];
+        let response = wire.ask(2, &request).await;
+        if response.error_code != NotLeaderOrFollower.code() {
+            let found = &response.topics[0].partitions[0];
             let end = voter(found, found.leader_id).log_end_offset;
             assert!(end > 0 && found.current_voters.iter().all(|v| v.log_end_offset <= end), "{found:?}");
             if is_so(found) {
                 return found.clone();
             }
         }
-        assert!(Instant::now() < deadline, "it stays {answer:?}");
+        assert!(Instant::now() < deadline, "it stays {response:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

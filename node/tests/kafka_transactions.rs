@@ -109,8 +109,8 @@ fn a_new_producer_aborts_and_fences_the_old_one_with_the_codes_of_each_version()
             assert_eq!(old.wire.ask(version + 2, &resume).await.error_code, code);
         }
         for version in [0, 3, 5] {
-            let answer = old.wire.ask(version, &old.offset_request(6)).await;
-            assert_eq!(answer.topics[0].partitions[0].error_code, InvalidProducerEpoch.code());
+            let response = old.wire.ask(version, &old.offset_request(6)).await;
+            assert_eq!(response.topics[0].partitions[0].error_code, InvalidProducerEpoch.code());
         }
         for version in [3, 12] {
             assert_eq!(
@@ -242,8 +242,8 @@ fn invalid_requests_are_refused_and_open_nothing() {
         assert_eq!(produce_code(wire, 11, &unadded).await, TransactionAbortable.code());
         assert_eq!(produce_code(wire, 9, &unadded.with_transactional_id(None)).await, InvalidTxnState.code());
         for (version, code) in [(3, InvalidTxnState), (4, TransactionAbortable)] {
-            let answer = producer.wire.ask(version, &producer.offset_request(1)).await;
-            assert_eq!(answer.topics[0].partitions[0].error_code, code.code());
+            let response = producer.wire.ask(version, &producer.offset_request(1)).await;
+            assert_eq!(response.topics[0].partitions[0].error_code, code.code());
         }
         let mut wordy = producer.offset_request(1);
         wordy.topics[0].partitions[0].committed_metadata = Some(text(&"x".repeat(4097)));

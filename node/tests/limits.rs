@@ -84,11 +84,11 @@ fn a_stopping_node_answers_members_that_wait_to_join() {
         }
     });
     nodes[0].stop();
-    let answer = block_on(waiting.expect("it was asked"))
+    let response = block_on(waiting.expect("it was asked"))
         .unwrap()
         .expect("an answer, not a broken connection")
         .into_inner();
-    assert_eq!(answer.error.map(|error| error.code()), Some(ErrorCode::ShuttingDown));
+    assert_eq!(response.error.map(|error| error.code()), Some(ErrorCode::ShuttingDown));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
         let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
 
         let (requests, stream) = tokio::sync::mpsc::channel(1);
-        let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+        let mut responses = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
         let value = "x".repeat(8 << 20);
         for number in 0..BATCHES * PARTITIONS {
             let partition = ProducePartition {
@@ -137,12 +137,12 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
                 .send(ProduceRequest { partitions: vec![partition], ..Default::default() })
                 .await
                 .unwrap();
-            let result = answers.message().await.unwrap().unwrap().partitions.remove(0);
+            let result = responses.message().await.unwrap().unwrap().partitions.remove(0);
             assert_eq!(result.error, None);
         }
 
         let (requests, stream) = tokio::sync::mpsc::channel(1);
-        let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+        let mut responses = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
         let mut read = [0; PARTITIONS];
         while read != [BATCHES; PARTITIONS] {
             let partitions = read.iter().enumerate().map(|(partition, offset)| FetchPartition {
@@ -153,7 +153,7 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
                 FetchRequest { max_bytes: 500 << 20, partitions: partitions.collect(), ..Default::default() };
             requests.send(request).await.unwrap();
             let before = read;
-            for result in answers.message().await.unwrap().unwrap().partitions {
+            for result in responses.message().await.unwrap().unwrap().partitions {
                 assert_eq!(result.error, None);
                 read[result.partition as usize] += result.batches.len() / value.len();
             }
@@ -185,9 +185,9 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
             let batches = batch(&["x"]);
             let partitions = vec![ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }];
             let request = ProduceRequest { partitions, timeout_ms: 1000, ..Default::default() };
-            let answers = client(node, 2).await.produce(tokio_stream::once(request)).await;
-            let answer = answers.unwrap().into_inner().message().await.unwrap().unwrap();
-            let code = answer.partitions[0].error.as_ref().map(|error| error.code());
+            let responses = client(node, 2).await.produce(tokio_stream::once(request)).await;
+            let response = responses.unwrap().into_inner().message().await.unwrap().unwrap();
+            let code = response.partitions[0].error.as_ref().map(|error| error.code());
             if code == Some(wanted) {
                 return;
             }

@@ -78,8 +78,8 @@ async fn remove_user(side: &Side, name: &str) {
 async fn register(side: &Side, name: &str) -> Option<u32> {
     let content = Some(v1::SchemaContent { text: format!("{name:?}"), ..Default::default() });
     let request = v1::RegisterSchemaRequest { subject: name.to_owned(), content, ..Default::default() };
-    let answer = RegistryClient::new(channel(&side.node().grpc())).register_schema(request).await;
-    answer.unwrap().into_inner().schema.map(|schema| schema.id)
+    let response = RegistryClient::new(channel(&side.node().grpc())).register_schema(request).await;
+    response.unwrap().into_inner().schema.map(|schema| schema.id)
 }
 
 #[test]
@@ -246,9 +246,9 @@ fn a_question_of_another_cluster_needs_the_right_to_alter() {
             };
             let users = ask(&[0, 0, 1]);
             let unknown = ask(&[0, 99]);
-            let answer = admin.ask(4, &users).await.unknown_tagged_fields.remove(&21_340).unwrap();
-            let answer = String::from_utf8_lossy(&answer);
-            assert!(answer.contains("eve") && !answer.contains("__cluster_secret"));
+            let response = admin.ask(4, &users).await.unknown_tagged_fields.remove(&21_340).unwrap();
+            let response = String::from_utf8_lossy(&response);
+            assert!(response.contains("eve") && !response.contains("__cluster_secret"));
             assert!(admin.ask(4, &unknown).await.unknown_tagged_fields.is_empty());
             let refused = log_in(node, "eve", "secret").await.ask(4, &users).await;
             assert_eq!(

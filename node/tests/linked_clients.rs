@@ -60,8 +60,8 @@ async fn end(wire: &mut Wire) -> i64 {
 
 async fn write(wire: &mut Wire, sequence: i32) -> (i16, i64) {
     let request = produce("t", 0, -1, built(Compression::None, Some((7, 0, sequence)), &["x"]));
-    let answer = &wire.ask(9, &request).await.responses[0].partition_responses[0];
-    (answer.error_code, answer.base_offset)
+    let response = &wire.ask(9, &request).await.responses[0].partition_responses[0];
+    (response.error_code, response.base_offset)
 }
 
 pub async fn commit(wire: &mut Wire, offset: i64) {
@@ -133,8 +133,8 @@ fn a_copy_refuses_every_change_by_clients() {
             partitions,
             ..Default::default()
         }]);
-        let mut answers = client(node, 1).await.produce(requests).await.unwrap().into_inner();
-        let error = answers.message().await.unwrap().unwrap().partitions.remove(0).error.unwrap();
+        let mut responses = client(node, 1).await.produce(requests).await.unwrap().into_inner();
+        let error = responses.message().await.unwrap().unwrap().partitions.remove(0).error.unwrap();
         assert!(error.copied_topic && error.message.contains("link 'old'"), "{error:?}");
         assert_eq!(end(&mut sides.new).await, 5);
     });

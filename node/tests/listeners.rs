@@ -204,8 +204,9 @@ fn each_listener_has_its_own_logins_and_anonymous_clients_have_no_rights() {
         assert_eq!(admin.create_topic("t", 1, &[]).await, 0);
 
         let metadata = async |address: String| {
-            let answer = StrandlineClient::new(channel(&address)).metadata(MetadataRequest::default()).await;
-            answer.err().map(|status| status.code())
+            let response =
+                StrandlineClient::new(channel(&address)).metadata(MetadataRequest::default()).await;
+            response.err().map(|status| status.code())
         };
         assert_eq!(metadata(node.grpc()).await, None);
         assert_eq!(metadata(at(node, 2)).await, Some(tonic::Code::Unauthenticated));

@@ -85,9 +85,9 @@ fn invalid_replication_streams_are_refused_without_affecting_others() {
         };
         let fetch = ReplicaFetch { partitions: vec![partition], ..right.clone() };
         follower.write_all(&frame(&fetch)).await.unwrap();
-        let answer = receive(&mut follower).await.partitions.remove(0);
-        assert_eq!((answer.partition, answer.leader_epoch, answer.number), (3, 5, 11));
-        assert_eq!(answer.outcome(), Outcome::NotLeader);
+        let response = receive(&mut follower).await.partitions.remove(0);
+        assert_eq!((response.partition, response.leader_epoch, response.number), (3, 5, 11));
+        assert_eq!(response.outcome(), Outcome::NotLeader);
 
         // A new registration needs a new stream.
         follower.write_all(&frame(&ReplicaFetch { broker_epoch: 2, ..right })).await.unwrap();

@@ -38,8 +38,8 @@ async fn write(
     let led: Vec<i32> =
         topic.partitions.iter().filter(|p| p.leader == Some(node)).map(|p| p.partition).collect();
     let (tx, rx) = tokio::sync::mpsc::channel(8);
-    let Ok(answers) = client.produce(ReceiverStream::new(rx)).await else { return };
-    let mut answers = answers.into_inner();
+    let Ok(responses) = client.produce(ReceiverStream::new(rx)).await else { return };
+    let mut responses = responses.into_inner();
     let sent: Arc<Mutex<BTreeMap<u64, String>>> = Arc::default();
     let topic_id = topic.topic_id.clone();
     let noted = sent.clone();
@@ -66,10 +66,10 @@ async fn write(
             }
         }
     });
-    while let Ok(Some(answer)) = answers.message().await {
-        let result = &answer.partitions[0];
+    while let Ok(Some(response)) = responses.message().await {
+        let result = &response.partitions[0];
         if result.error.is_none() {
-            let value = sent.lock().unwrap().remove(&answer.request_id).expect("answered once");
+            let value = sent.lock().unwrap().remove(&response.request_id).expect("answered once");
             let before = acknowledged.lock().unwrap().insert((result.partition, result.base_offset), value);
             assert!(before.is_none(), "two records acknowledged at one offset");
         }
@@ -81,8 +81,8 @@ async fn topic(client: &mut StrandlineClient<Channel>) -> TopicInfo {
     let until = Instant::now() + Duration::from_secs(30);
     loop {
         let request = MetadataRequest { topics: vec!["t".to_owned()], ..Default::default() };
-        let mut answer = client.metadata(request).await.unwrap().into_inner();
-        let topic = answer.topics.remove(0);
+        let mut response = client.metadata(request).await.unwrap().into_inner();
+        let topic = response.topics.remove(0);
         if topic.error.is_none() && topic.partitions.iter().all(|p| p.leader.is_some() && p.isr.len() == 3) {
             return topic;
         }
@@ -110,20 +110,20 @@ async fn read(nodes: &[Node], topic: &TopicInfo, partition: i32) -> BTreeMap<i64
             ..Default::default()
         };
         let mut client = client(&nodes[leader as usize - 1], 3).await;
-        let mut answers = client.fetch(tokio_stream::once(request)).await.unwrap().into_inner();
-        let mut answer = match answers.message().await {
-            Ok(Some(answer)) => answer,
+        let mut responses = client.fetch(tokio_stream::once(request)).await.unwrap().into_inner();
+        let mut response = match responses.message().await {
+            Ok(Some(response)) => response,
             other => panic!("a fetch stream ended: {other:?}"),
         };
-        let answer = answer.partitions.remove(0);
-        if let Some(error) = answer.error {
+        let response = response.partitions.remove(0);
+        if let Some(error) = response.error {
             // Leadership may move, because preferred leaders take over again.
             leader = error.leader_id.unwrap_or(leader);
             last = Some(error);
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         }
-        for batch in SharedBatchIter::new(answer.batches) {
+        for batch in SharedBatchIter::new(response.batches) {
             let (header, bytes) = batch.unwrap();
             let decoded = decode_batch(bytes, DecodeLimits { max_decompressed_bytes: 1 << 20 }).unwrap();
             for record in decoded.records().unwrap() {
@@ -132,7 +132,7 @@ async fn read(nodes: &[Node], topic: &TopicInfo, partition: i32) -> BTreeMap<i64
             }
             next = header.next_offset().0;
         }
-        if next >= answer.high_watermark {
+        if next >= response.high_watermark {
             return found;
         }
     }

@@ -45,8 +45,8 @@ async fn limit_to(admin: &mut Wire, user: &str, rate: f64) {
     let limit = |key| OpData::default().with_key(text(key)).with_value(rate);
     let ops = vec![limit("producer_byte_rate"), limit("consumer_byte_rate")];
     let entry = EntryData::default().with_entity(vec![entity]).with_ops(ops);
-    let answer = admin.ask(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).await;
-    assert_eq!(answer.entries[0].error_code, 0, "{answer:?}");
+    let response = admin.ask(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).await;
+    assert_eq!(response.entries[0].error_code, 0, "{response:?}");
 }
 
 #[test]
@@ -85,10 +85,10 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                 let began = Instant::now();
                 requests.send(write(1, &large)).await.unwrap();
                 requests.send(write(2, "small")).await.unwrap();
-                let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
-                let first = answers.message().await.unwrap().unwrap();
+                let mut responses = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+                let first = responses.message().await.unwrap().unwrap();
                 assert_eq!(first.throttle_ms >= 500, is_limited, "{user}: {first:?}");
-                let second = answers.message().await.unwrap().unwrap();
+                let second = responses.message().await.unwrap().unwrap();
                 assert_eq!((second.request_id, second.partitions[0].error.clone()), (2, None));
                 assert!(!is_limited || began.elapsed() >= PAID, "{user}: {:?}", began.elapsed());
 
@@ -99,8 +99,8 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                     let partition = fetch_from(&topic_id, 0, offset);
                     let fetch = FetchRequest { partitions: vec![partition], ..Default::default() };
                     requests.send(fetch).await.unwrap();
-                    let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
-                    let read = answers.message().await.unwrap().unwrap().partitions.remove(0);
+                    let mut responses = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+                    let read = responses.message().await.unwrap().unwrap().partitions.remove(0);
                     assert!(read.error.is_none() && !read.batches.is_empty(), "{user}: {:?}", read.error);
                 }
                 assert!(!is_limited || began.elapsed() >= PAID, "{user}: {:?}", began.elapsed());
@@ -113,8 +113,8 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
             let mut client = StrandlineClient::new(log_in_by_grpc(node, "alice", "x"));
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests.send(write(3, "small")).await.unwrap();
-            let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
-            assert!(answers.message().await.unwrap().unwrap().partitions[0].error.is_none());
+            let mut responses = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+            assert!(responses.message().await.unwrap().unwrap().partitions[0].error.is_none());
             assert!(began.elapsed() >= PAID, "{:?}", began.elapsed());
         },
     );
@@ -159,8 +159,8 @@ fn further_connections_do_not_raise_a_quota() {
                 .send(ProduceRequest { partitions: vec![partition.clone()], ..Default::default() })
                 .await
                 .unwrap();
-            let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
-            let written = answers.message().await.unwrap().unwrap().partitions.remove(0);
+            let mut responses = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+            let written = responses.message().await.unwrap().unwrap().partitions.remove(0);
             assert_eq!(written.error.unwrap().code(), ErrorCode::Throttled);
 
             // Records with acks=0 would not be sent again, so they only wait.
@@ -170,15 +170,15 @@ fn further_connections_do_not_raise_a_quota() {
             let acks = Acks::NoAcks as i32;
             let unacknowledged = ProduceRequest { partitions, acks, timeout_ms: 500, ..Default::default() };
             requests.send(unacknowledged).await.unwrap();
-            assert!(answers.message().await.unwrap().unwrap().partitions[0].error.is_none());
+            assert!(responses.message().await.unwrap().unwrap().partitions[0].error.is_none());
 
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests
                 .send(FetchRequest { partitions: vec![fetch_from(&topic_id, 0, 0)], ..Default::default() })
                 .await
                 .unwrap();
-            let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
-            let read = answers.message().await.unwrap().unwrap().partitions.remove(0);
+            let mut responses = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+            let read = responses.message().await.unwrap().unwrap().partitions.remove(0);
             assert_eq!((read.batches.len(), read.error.unwrap().code()), (0, ErrorCode::Throttled));
 
             assert_eq!(admin.produce_until_taken(9, &write).await.base_offset, 3, "one record still waits");
@@ -216,18 +216,18 @@ fn producers_without_acknowledgements_share_the_rate() {
             for number in 0..4 {
                 let (requests, stream) = tokio::sync::mpsc::channel(1);
                 requests.send(request.clone()).await.unwrap();
-                let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
-                let written = answers.message().await.unwrap().unwrap().partitions.remove(0);
+                let mut responses = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+                let written = responses.message().await.unwrap().unwrap().partitions.remove(0);
                 assert_eq!(written.error.is_none(), number < 3);
-                streams.push((requests, answers));
+                streams.push((requests, responses));
             }
 
-            let (requests, answers) = &mut streams[1];
+            let (requests, responses) = &mut streams[1];
             requests.send(request).await.unwrap();
             tokio::time::sleep(Duration::from_secs(2)).await;
             assert_eq!(admin.produce_until_taken(9, &write).await.base_offset, 4, "the stream is not read");
             limit_to(&mut admin, "alice", 1e9).await;
-            assert_eq!(answers.message().await.unwrap().unwrap().partitions[0].base_offset, 5);
+            assert_eq!(responses.message().await.unwrap().unwrap().partitions[0].base_offset, 5);
         },
     );
 }
@@ -295,8 +295,8 @@ fn only_gateways_may_ask_about_the_credentials_of_others() {
             let refused = alice.count_traffic(CountTrafficRequest::default()).await.unwrap_err();
             assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
             let admin = log_in_by_grpc(node, "admin", crate::secured::ADMIN);
-            let answer = AccessClient::new(admin).check_access(guess()).await.unwrap().into_inner();
-            assert!(answer.refused.contains("wrong password"), "{answer:?}");
+            let response = AccessClient::new(admin).check_access(guess()).await.unwrap().into_inner();
+            assert!(response.refused.contains("wrong password"), "{response:?}");
         },
     );
 }

@@ -36,10 +36,10 @@ async fn produce(
     let (tx, rx) = tokio::sync::mpsc::channel(1);
     tx.send(request).await.unwrap();
     let stream = tokio_stream::wrappers::ReceiverStream::new(rx);
-    let mut answers = client.produce(stream).await.unwrap().into_inner();
-    let mut answer = answers.message().await.unwrap().unwrap();
-    assert_eq!(answer.request_id, 7);
-    answer.partitions.remove(0)
+    let mut responses = client.produce(stream).await.unwrap().into_inner();
+    let mut response = responses.message().await.unwrap().unwrap();
+    assert_eq!(response.request_id, 7);
+    response.partitions.remove(0)
 }
 
 fn code(result: &ProducePartitionResult) -> ErrorCode {
@@ -103,8 +103,8 @@ fn every_partition_of_a_request_has_a_result_however_many_there_are() {
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests.send(request).await.unwrap();
             let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-            let mut answers = client.produce(stream).await.unwrap().into_inner();
-            let results = answers.message().await.unwrap().unwrap().partitions;
+            let mut responses = client.produce(stream).await.unwrap().into_inner();
+            let results = responses.message().await.unwrap().unwrap().partitions;
             assert_eq!(results.len(), count);
             let right =
                 |result: &ProducePartitionResult| code(result) == expected && result.topic_id == topic_id;
@@ -120,8 +120,8 @@ fn every_partition_of_a_request_has_a_result_however_many_there_are() {
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests.send(request).await.unwrap();
             let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-            let mut answers = client.fetch(stream).await.unwrap().into_inner();
-            let results = answers.message().await.unwrap().unwrap().partitions;
+            let mut responses = client.fetch(stream).await.unwrap().into_inner();
+            let results = responses.message().await.unwrap().unwrap().partitions;
             assert_eq!(results.len(), 2 * count);
             let right = |result: &FetchPartitionResult| {
                 let code = result.error.as_ref().map_or(ErrorCode::None, |error| error.code());

@@ -81,10 +81,10 @@ impl User {
         };
         let until = Instant::now() + Duration::from_secs(30);
         loop {
-            let answer = self.registry.register_schema(request.clone()).await.unwrap().into_inner();
-            match answer.schema {
+            let response = self.registry.register_schema(request.clone()).await.unwrap().into_inner();
+            match response.schema {
                 Some(entry) => return entry,
-                None => assert!(Instant::now() < until, "{:?}", answer.error),
+                None => assert!(Instant::now() < until, "{:?}", response.error),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -111,9 +111,9 @@ impl User {
     }
 
     async fn accepts(&mut self, topic: &str, batch: Bytes) -> bool {
-        let answer = self.write(topic, batch).await;
-        assert!([0, InvalidRecord.code()].contains(&answer.error_code), "{answer:?}");
-        answer.error_code == 0
+        let response = self.write(topic, batch).await;
+        assert!([0, InvalidRecord.code()].contains(&response.error_code), "{response:?}");
+        response.error_code == 0
     }
 }
 
@@ -167,8 +167,8 @@ async fn the_grpc_front_refuses_them_too(user: &mut User, node: &Node) {
         batches: with_value(id),
     });
     let request = v1::ProduceRequest { partitions: partitions.into(), ..Default::default() };
-    let answers = common::client(node, 1).await.produce(tokio_stream::once(request)).await;
-    let results = answers.unwrap().into_inner().message().await.unwrap().unwrap().partitions;
+    let responses = common::client(node, 1).await.produce(tokio_stream::once(request)).await;
+    let results = responses.unwrap().into_inner().message().await.unwrap().unwrap().partitions;
     let codes: Vec<_> = results.iter().map(|result| result.error.as_ref().map(v1::Error::code)).collect();
     assert_eq!(codes, [Some(v1::ErrorCode::InvalidRecord), None]);
 }
@@ -271,8 +271,8 @@ fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overta
 
         // A late copy of a batch that the log has is not postponed, so it does not block its producer.
         for (sequence, id, offset) in [(0, gone, 0), (2, id, 3)] {
-            let answer = user.write("t", earlier(sequence, id)).await;
-            assert_eq!((answer.error_code, answer.base_offset), (0, offset), "{sequence}");
+            let response = user.write("t", earlier(sequence, id)).await;
+            assert_eq!((response.error_code, response.base_offset), (0, offset), "{sequence}");
         }
     });
 }

@@ -33,11 +33,11 @@ pub fn on_a_secured_node(change: impl FnOnce(&mut NodeConfig), test: impl AsyncF
 
 pub async fn begin(wire: &mut Wire, mechanism: &str) {
     let handshake = SaslHandshakeRequest::default().with_mechanism(text(mechanism));
-    let answer = wire.ask(1, &handshake).await;
-    assert_eq!(answer.error_code, 0, "{mechanism} is one of {:?}", answer.mechanisms);
+    let response = wire.ask(1, &handshake).await;
+    assert_eq!(response.error_code, 0, "{mechanism} is one of {:?}", response.mechanisms);
 }
 
-/// Sends a message of a login. Returns `None` if the connection ends without an answer: the node cannot verify the login yet,
+/// Sends a message of a login. Returns `None` if the connection ends without a response: the node cannot verify the login yet,
 /// and clients try again.
 pub async fn try_send(wire: &mut Wire, message: &[u8]) -> Option<SaslAuthenticateResponse> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(Bytes::copy_from_slice(message));
@@ -54,11 +54,11 @@ pub async fn log_in(node: &Node, user: &str, password: &str) -> Wire {
     loop {
         let mut wire = Wire::introduced(node).await;
         begin(&mut wire, "PLAIN").await;
-        let answer = try_send(&mut wire, format!("\0{user}\0{password}").as_bytes()).await;
-        if answer.as_ref().is_some_and(|answer| answer.error_code == 0) {
+        let response = try_send(&mut wire, format!("\0{user}\0{password}").as_bytes()).await;
+        if response.as_ref().is_some_and(|response| response.error_code == 0) {
             return wire;
         }
-        assert!(Instant::now() < until, "{answer:?}");
+        assert!(Instant::now() < until, "{response:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -66,11 +66,11 @@ pub async fn log_in(node: &Node, user: &str, password: &str) -> Wire {
 pub async fn set_password(admin: &mut Wire, user: &str, password: &str) {
     let upsertions = [ScramSha256, ScramSha512].map(|hash| upsertion(hash, user, password, b"some salt"));
     let request = AlterUserScramCredentialsRequest::default().with_upsertions(upsertions.into());
-    let answer = admin.ask(0, &request).await;
-    assert_eq!(answer.results[0].error_code, 0, "{:?}", answer.results);
+    let response = admin.ask(0, &request).await;
+    assert_eq!(response.results[0].error_code, 0, "{:?}", response.results);
 }
 
 pub async fn add_rules(admin: &mut Wire, rules: Vec<AclCreation>) {
-    let answer = admin.ask(3, &CreateAclsRequest::default().with_creations(rules)).await;
-    assert!(answer.results.iter().all(|result| result.error_code == 0), "{:?}", answer.results);
+    let response = admin.ask(3, &CreateAclsRequest::default().with_creations(rules)).await;
+    assert!(response.results.iter().all(|result| result.error_code == 0), "{:?}", response.results);
 }

@@ -63,8 +63,8 @@ fn a_client_that_reads_late_gets_all_answers() {
         for id in 0..REQUESTS {
             requests.send(write(id, &topic_id)).await.unwrap();
         }
-        let answers = StrandlineClient::new(channel).produce(ReceiverStream::new(stream)).await;
-        let mut answers = answers.unwrap().into_inner();
+        let responses = StrandlineClient::new(channel).produce(ReceiverStream::new(stream)).await;
+        let mut responses = responses.unwrap().into_inner();
         // Reads when the node no longer appends.
         let mut end = 0;
         loop {
@@ -77,9 +77,9 @@ fn a_client_that_reads_late_gets_all_answers() {
         }
         let mut open: BTreeSet<u64> = (0..REQUESTS).collect();
         while !open.is_empty() {
-            let answer = tokio::time::timeout(DEADLINE, answers.message()).await;
-            let answer = answer.unwrap_or_else(|_| panic!("{} requests have no answer", open.len()));
-            assert!(open.remove(&answer.unwrap().unwrap().request_id));
+            let response = tokio::time::timeout(DEADLINE, responses.message()).await;
+            let response = response.unwrap_or_else(|_| panic!("{} requests have no answer", open.len()));
+            assert!(open.remove(&response.unwrap().unwrap().request_id));
         }
     });
     nodes[0].stop();
@@ -109,7 +109,7 @@ struct Expiring {
     leader: usize,
     topic_id: Bytes,
     requests: tokio::sync::mpsc::Sender<ProduceRequest>,
-    answers: Streaming<ProduceResponse>,
+    responses: Streaming<ProduceResponse>,
 }
 
 /// Opens a stream whose login ends within this many seconds.
@@ -143,25 +143,25 @@ async fn expiring_stream(
     let (requests, stream) = tokio::sync::mpsc::channel(32);
     let mut call = Request::new(ReceiverStream::new(stream));
     call.metadata_mut().insert("authorization", header.parse().unwrap());
-    let answers = client.produce(call).await.unwrap().into_inner();
-    Expiring { leader, topic_id, requests, answers }
+    let responses = client.produce(call).await.unwrap().into_inner();
+    Expiring { leader, topic_id, requests, responses }
 }
 
 #[test]
 fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
     block_on(async {
-        let Expiring { leader, topic_id, requests, mut answers } =
+        let Expiring { leader, topic_id, requests, mut responses } =
             expiring_stream(&nodes, &key, &[], 3).await;
         requests.send(write(1, &topic_id)).await.unwrap();
-        assert_eq!(answers.message().await.unwrap().unwrap().partitions[0].error, None);
+        assert_eq!(responses.message().await.unwrap().unwrap().partitions[0].error, None);
 
         // The login ends while the next request waits for a replica.
         nodes[leader % 3].hang(Duration::from_secs(5));
         requests.send(write(2, &topic_id)).await.unwrap();
-        let answer = answers.message().await.expect("the answer comes first").unwrap();
-        assert_eq!((answer.request_id, answer.partitions[0].error.clone()), (2, None));
-        assert_eq!(answers.message().await.unwrap_err().code(), Code::Unavailable);
+        let response = responses.message().await.expect("the answer comes first").unwrap();
+        assert_eq!((response.request_id, response.partitions[0].error.clone()), (2, None));
+        assert_eq!(responses.message().await.unwrap_err().code(), Code::Unavailable);
     });
     for node in &mut nodes {
         node.stop();
@@ -172,19 +172,19 @@ fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
 fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
     let configs = [("confluent.value.schema.validation", "true")];
-    let Expiring { leader, topic_id, requests, mut answers } =
+    let Expiring { leader, topic_id, requests, mut responses } =
         block_on(expiring_stream(&nodes, &key, &configs, 6));
     let unknown_id = || {
         let mut request = write(1, &topic_id);
         request.partitions[0].batches = batch(&["\0\0\0\0\x09body"]);
         request
     };
-    let code = |answer: ProduceResponse| answer.partitions[0].error.as_ref().map(Error::code);
+    let code = |response: ProduceResponse| response.partitions[0].error.as_ref().map(Error::code);
     block_on(async {
         // Until the leader has opened the partition.
         loop {
             requests.send(unknown_id()).await.unwrap();
-            if code(answers.message().await.unwrap().unwrap()) == Some(ErrorCode::InvalidRecord) {
+            if code(responses.message().await.unwrap().unwrap()) == Some(ErrorCode::InvalidRecord) {
                 break;
             }
         }
@@ -196,8 +196,8 @@ fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login(
             let _ = requests.send(unknown_id()).await;
         }
         let ended = loop {
-            match answers.message().await {
-                Ok(answer) => assert_eq!(code(answer.unwrap()), Some(ErrorCode::ClusterNotReady)),
+            match responses.message().await {
+                Ok(response) => assert_eq!(code(response.unwrap()), Some(ErrorCode::ClusterNotReady)),
                 Err(status) => break status,
             }
         };

@@ -133,7 +133,7 @@ fn a_cold_read_takes_three_requests_for_all_its_readers_and_later_ones_are_loade
         bucket.set_delay(SECOND);
         let before = bucket.counts();
         let began = Instant::now();
-        // Neither a wait of zero nor a large minimum decides when the answer comes.
+        // Neither a wait of zero nor a large minimum decides when the response comes.
         let requests = [(0, 0), (0, 1), (20_000, 1 << 20)]
             .map(|(wait, bytes)| fetch("t", 0, 0).with_max_wait_ms(wait).with_min_bytes(bytes));
         for read in join_all(requests.iter().map(|request| ask(side.node(), request))).await {

@@ -29,8 +29,8 @@ fn request(producer: &Transactional, sequence: i32) -> ProduceRequest {
 
 /// Returns the base offset.
 async fn send(wire: &mut Wire, version: i16, request: &ProduceRequest) -> Result<i64, ResponseError> {
-    let answer = wire.produce_until_taken(version, request).await;
-    ResponseError::try_from_code(answer.error_code).map_or(Ok(answer.base_offset), Err)
+    let response = wire.produce_until_taken(version, request).await;
+    ResponseError::try_from_code(response.error_code).map_or(Ok(response.base_offset), Err)
 }
 
 /// Waits until the leader's log has exactly these batches and markers, all below the stable end.
@@ -213,9 +213,9 @@ fn a_transactional_batch_over_grpc_waits_for_all_replicas_whatever_its_request_s
             transactional_id: "a".to_owned(),
             ..Default::default()
         };
-        let mut answers = grpc.produce(tokio_stream::once(request)).await.unwrap().into_inner();
-        let answer = answers.message().await.unwrap().unwrap();
-        assert!(answer.partitions[0].error.is_some(), "only the leader has the batch");
+        let mut responses = grpc.produce(tokio_stream::once(request)).await.unwrap().into_inner();
+        let response = responses.message().await.unwrap().unwrap();
+        assert!(response.partitions[0].error.is_some(), "only the leader has the batch");
     });
 }
 
@@ -263,8 +263,8 @@ fn a_batch_that_lacks_replicas_opens_no_transaction() {
     block_on(async {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let producer = Transactional::new(&nodes[0], "p", Implicit).await;
-        let answer = wire.ask(IMPLICIT, &request(&producer, 0)).await;
-        assert_eq!(produced(&answer).unwrap().error_code, NotEnoughReplicas.code());
+        let response = wire.ask(IMPLICIT, &request(&producer, 0)).await;
+        assert_eq!(produced(&response).unwrap().error_code, NotEnoughReplicas.code());
         let describe = DescribeTransactionsRequest::default().with_transactional_ids(vec![producer.name]);
         assert_eq!(&*wire.ask(0, &describe).await.transaction_states[0].transaction_state, "Empty");
     });

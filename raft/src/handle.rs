@@ -88,7 +88,7 @@ impl RaftConfig {
     }
 }
 
-/// Failure of a proposal that the state machine did not answer. (A rejection is an answer:
+/// Failure of a proposal that the state machine did not answer. (A rejection is a response:
 /// `Response::Rejected`.)
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -398,7 +398,7 @@ impl Inner {
         deadline: Instant,
         dispatch: Dispatch,
     ) -> Outcome {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let state = Arc::new(ProposalState::default());
         let queued = QueuedProposal { commands, count, deadline, dispatch, state: state.clone(), reply };
         match tokio::time::timeout_at(deadline, self.queue.send(queued)).await {
@@ -406,7 +406,7 @@ impl Inner {
             Ok(Err(_)) => return Outcome::NotProposed("raft has stopped".to_owned()),
             Ok(Ok(())) => {}
         }
-        match tokio::time::timeout_at(deadline, answer).await {
+        match tokio::time::timeout_at(deadline, response).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) if state.cancel() => Outcome::NotProposed("raft has stopped".to_owned()),
             Ok(Err(_)) => Outcome::Unknown("raft has stopped".to_owned()),

@@ -11,7 +11,7 @@
 //!
 //! The same holds after a cluster was recovered from one node's copy of the metadata (`recover`): members of
 //! the old cluster may return, enough to elect a leader for the old log. A node that has the recovered log
-//! refuses such leaders and candidates without an answer that Raft understands. It would contain the new
+//! refuses such leaders and candidates without a response that Raft understands. It would contain the new
 //! term, with which they could campaign again and win.
 
 use crate::recover::{Position, first_term, recovered_times};
@@ -114,7 +114,7 @@ impl JoinBarrier {
         }
     }
 
-    /// Checks whether a candidate with this vote, whose log ends with `last`, may get an answer.
+    /// Checks whether a candidate with this vote, whose log ends with `last`, may get a response.
     ///
     /// # Errors
     /// The reason for refusing one.
@@ -164,7 +164,7 @@ mod tests {
         node.set(7, 40);
         assert!(node.check_leader(&Vote::new(6, 1)).is_err_and(|why| why.contains("in term 7")));
         assert!(node.check_leader(&Vote::new(7, 2)).is_ok());
-        // A late answer of a leader that has been replaced since.
+        // A late response of a leader that has been replaced since.
         node.set(5, 30);
         assert!(node.check_leader(&Vote::new(6, 1)).is_err());
         assert!(node.check_candidate(40).is_err() && node.check_candidate(41).is_ok());

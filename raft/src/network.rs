@@ -50,7 +50,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_millis(1000);
 /// Time within which a request must be answered. It covers a round trip and two syncs of 2 s each. No failover waits
 /// for it.
 pub const RESPONSE_DEADLINE: Duration = Duration::from_secs(8);
-/// A connection is pinged at this interval, and abandoned if no answer comes within the timeout.
+/// A connection is pinged at this interval, and abandoned if no response comes within the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -258,7 +258,7 @@ impl Peer {
         rpc_error(status)
     }
 
-    /// Sends `request` with `call` and decodes the answer, within the deadline.
+    /// Sends `request` with `call` and decodes the response, within the deadline.
     async fn call<Q, A, F>(
         &self,
         action: RPCTypes,
@@ -276,7 +276,7 @@ impl Peer {
         match tokio::time::timeout(deadline, call).await {
             Err(_) => Err(self.timed_out(action, deadline)),
             Ok(Err(status)) => Err(self.failure(&status)),
-            Ok(Ok(answer)) => decode(&answer.into_inner().body),
+            Ok(Ok(response)) => decode(&response.into_inner().body),
         }
     }
 }
@@ -349,20 +349,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 }))
             });
             let mut client = self.client(TrafficClass::Bulk);
-            let answers = match tokio::time::timeout(RESPONSE_DEADLINE, client.stream_append(requests)).await
-            {
-                Err(_) => return Err(self.timed_out(RPCTypes::AppendEntries, RESPONSE_DEADLINE)),
-                Ok(Err(status)) => return Err(self.failure(&status)),
-                Ok(Ok(answers)) => answers.into_inner(),
-            };
+            let responses =
+                match tokio::time::timeout(RESPONSE_DEADLINE, client.stream_append(requests)).await {
+                    Err(_) => return Err(self.timed_out(RPCTypes::AppendEntries, RESPONSE_DEADLINE)),
+                    Ok(Err(status)) => return Err(self.failure(&status)),
+                    Ok(Ok(responses)) => responses.into_inner(),
+                };
             let this = &*self;
-            let answers = futures::stream::unfold(Some((answers, 0)), move |state| {
+            let responses = futures::stream::unfold(Some((responses, 0)), move |state| {
                 let sent_requests = sent_requests.clone();
                 async move {
-                    let (mut answers, received) = state?;
+                    let (mut responses, received) = state?;
                     let item = tokio::select! {
                         biased;
-                        answer = answers.message() => match answer {
+                        response = responses.message() => match response {
                             // Peers of earlier releases end the stream without an error when they refuse a
                             // request. openraft would take it for still in use, and never purge its entries.
                             Ok(None) if sent_requests.sent.load(Ordering::Acquire) > received => {
@@ -380,11 +380,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                             Err(this.timed_out(RPCTypes::AppendEntries, RESPONSE_DEADLINE))
                         }
                     };
-                    let next = matches!(item, Ok(Ok(_))).then(|| (answers, received + 1));
+                    let next = matches!(item, Ok(Ok(_))).then(|| (responses, received + 1));
                     Some((item, next))
                 }
             });
-            Ok(Box::pin(answers) as BoxStream<'s, _>)
+            Ok(Box::pin(responses) as BoxStream<'s, _>)
         })
     }
 
@@ -445,15 +445,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let chunks = futures::stream::iter(std::iter::once(first).chain(data));
         let mut client = self.client(TrafficClass::Bulk);
         let call = tokio::time::timeout(SNAPSHOT_DEADLINE, client.install_snapshot(chunks));
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = call => answer,
+            response = call => response,
         };
-        match answer {
+        match response {
             Err(_) => Err(self.timed_out(RPCTypes::InstallSnapshot, SNAPSHOT_DEADLINE).into()),
             Ok(Err(status)) => Err(self.failure(&status).into()),
-            Ok(Ok(answer)) => Ok(decode(&answer.into_inner().body)?),
+            Ok(Ok(response)) => Ok(decode(&response.into_inner().body)?),
         }
     }
 }
@@ -468,7 +468,7 @@ struct SentRequests {
 }
 
 impl SentRequests {
-    /// Waits until more than `received` requests have been sent, and then for as long as an answer may take.
+    /// Waits until more than `received` requests have been sent, and then for as long as a response may take.
     async fn overdue(&self, received: u64) {
         while self.sent.load(Ordering::Acquire) <= received {
             self.more.notified().await;

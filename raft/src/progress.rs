@@ -15,7 +15,7 @@ const ROUND_TRIP_MEMORY: Duration = Duration::from_secs(10);
 pub struct MemberProgress {
     /// Exclusive end of its log; `None` if it has not answered this leader yet.
     pub log_end: Option<u64>,
-    /// Time since its last answer.
+    /// Time since its last response.
     pub silent_for: Option<Duration>,
 }
 
@@ -84,9 +84,9 @@ impl RaftHandle {
     pub fn progress(&self) -> Option<BTreeMap<u64, MemberProgress>> {
         let metrics = self.inner().raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answers = metrics.heartbeat.as_ref();
+        let responses = metrics.heartbeat.as_ref();
         let others = metrics.replication.as_ref()?.iter().map(|(id, matched)| {
-            let last_answer = answers.and_then(|answers| answers.get(id).copied().flatten());
+            let last_answer = responses.and_then(|responses| responses.get(id).copied().flatten());
             let progress = MemberProgress {
                 log_end: matched.as_ref().map(|matched| matched.index + 1),
                 silent_for: last_answer.map(|at| at.elapsed()),

@@ -76,13 +76,13 @@ async fn wait_until_current<F: Future<Output = Option<u64>>>(
     let mut enough = u64::MAX;
     loop {
         leadership.borrow_and_update();
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             image = images.wait_applied(enough), if enough < u64::MAX => return image,
-            answer = ask() => answer,
+            response = ask() => response,
         };
-        enough = enough.min(answer.unwrap_or(u64::MAX));
-        let pause = if answer.is_some() { APPLY_PATIENCE } else { RETRY_PAUSE };
+        enough = enough.min(response.unwrap_or(u64::MAX));
+        let pause = if response.is_some() { APPLY_PATIENCE } else { RETRY_PAUSE };
         tokio::select! {
             biased;
             image = images.wait_applied(enough), if enough < u64::MAX => return image,

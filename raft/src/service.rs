@@ -128,10 +128,10 @@ impl Service {
     fn answer<T: Serialize, E: std::fmt::Display>(
         &self,
         to: u64,
-        answer: Result<T, E>,
+        response: Result<T, E>,
     ) -> Result<Response<Message>, Status> {
-        let answer = answer.map_err(|e| Status::unavailable(e.to_string()))?;
-        Ok(Response::new(Message { from: self.inner.id, to, body: encode(&answer), ..Message::default() }))
+        let response = response.map_err(|e| Status::unavailable(e.to_string()))?;
+        Ok(Response::new(Message { from: self.inner.id, to, body: encode(&response), ..Message::default() }))
     }
 }
 
@@ -155,11 +155,11 @@ fn failure_of(
 impl Raft for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
-        let answer = self.inner.raft.append_entries(self.open_append(&message)?).await;
-        if matches!(answer, Ok(Ok(_))) {
+        let response = self.inner.raft.append_entries(self.open_append(&message)?).await;
+        if matches!(response, Ok(Ok(_))) {
             wait_for_disk(&self.inner.log).await?;
         }
-        self.answer(message.from, answer.map(AppendReply::from))
+        self.answer(message.from, response.map(AppendReply::from))
     }
 
     type HeartbeatsStream = BoxStream<'static, Result<Message, Status>>;
@@ -206,11 +206,11 @@ impl Raft for Service {
             ready(request.map_err(|status| refusal.set(status)).ok())
         });
         let raft = &self.inner.raft;
-        let answers =
+        let responses =
             scope(self.inner.next_seed(), async move { raft.stream_append(requests).boxed() }).await;
-        let answers = answers.filter_map(move |answer| {
+        let responses = responses.filter_map(move |response| {
             let is_notice = unanswered.lock().pop_front() == Some(true);
-            ready(match answer {
+            ready(match response {
                 Ok(Ok(_)) if is_notice => None,
                 Ok(result) => {
                     let result: StreamAppendResult = result.map_err(Into::into);
@@ -228,31 +228,31 @@ impl Raft for Service {
         let before = failure_of(async move { wait_for_disk(&log).await.err() });
         // Without an error, the leader would take its log for still in use, and never purge it.
         let after = failure_of(async move { refused.get().cloned() });
-        Ok(Response::new(Box::pin(before.chain(answers).chain(after))))
+        Ok(Response::new(Box::pin(before.chain(responses).chain(after))))
     }
 
     async fn vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
         let request = self.open_vote_request(&message)?;
-        let answer = match self.inner.defend_leader(&request).await {
+        let response = match self.inner.defend_leader(&request).await {
             Some(refusal) => Ok(refusal),
             None => self.inner.raft.vote(request).await,
         };
-        self.answer(message.from, answer)
+        self.answer(message.from, response)
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
         let request = self.open_vote_request(&message)?;
         let term = request.vote.leader_id.term;
-        let answer = match self.inner.defend_leader(&request).await {
+        let response = match self.inner.defend_leader(&request).await {
             Some(refusal) => Ok(refusal),
             None => self.inner.raft.pre_vote(request).await,
         };
-        if message.from < self.inner.id && answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
+        if message.from < self.inner.id && response.as_ref().is_ok_and(|response| response.vote_granted) {
             self.inner.peers.elections.note_rival(term);
         }
-        self.answer(message.from, answer)
+        self.answer(message.from, response)
     }
 
     async fn transfer_leader(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
@@ -266,8 +266,8 @@ impl Raft for Service {
                 .map_err(Status::failed_precondition)?;
         }
         self.inner.peers.elections.release(*request.from_leader());
-        let answer = self.inner.raft.handle_transfer_leader(request).await;
-        self.answer(message.from, answer)
+        let response = self.inner.raft.handle_transfer_leader(request).await;
+        self.answer(message.from, response)
     }
 
     async fn install_snapshot(
@@ -313,11 +313,11 @@ impl Raft for Service {
         check_room()?;
         let last = meta.last_log_id;
         let snapshot = Snapshot { meta, snapshot: bytes.freeze() };
-        let answer = self.inner.raft.install_full_snapshot(vote, snapshot).await;
-        if answer.is_ok() {
+        let response = self.inner.raft.install_full_snapshot(vote, snapshot).await;
+        if response.is_ok() {
             self.inner.join_barrier.note_log(last);
         }
-        self.answer(first.from, answer)
+        self.answer(first.from, response)
     }
 
     async fn report_log(&self, request: Request<Message>) -> Result<Response<Message>, Status> {

@@ -172,8 +172,8 @@ fn a_node_that_knows_no_leader_answers_not_sent() {
     cluster.add_node(2, plain);
     let handle = cluster.handle(2);
     assert!(!block_on(handle.is_initialized()));
-    let answer = block_on(handle.propose(registration(1), Duration::from_millis(200)));
-    assert!(matches!(answer, Err(ProposeError::NotSent(_))), "{answer:?}");
+    let response = block_on(handle.propose(registration(1), Duration::from_millis(200)));
+    assert!(matches!(response, Err(ProposeError::NotSent(_))), "{response:?}");
 }
 
 #[test]
@@ -293,8 +293,8 @@ fn many_small_commits_cost_few_log_entries() {
             };
             tasks.spawn(async move { handle.propose(command, PATIENCE).await });
         }
-        while let Some(answer) = tasks.join_next().await {
-            assert_eq!(answer.unwrap(), Ok(Response::Done));
+        while let Some(response) = tasks.join_next().await {
+            assert_eq!(response.unwrap(), Ok(Response::Done));
         }
     });
     let entries = cluster.handle(leader).metrics().last_index.unwrap() - before;
@@ -317,8 +317,8 @@ fn each_proposer_gets_its_own_answer_out_of_a_shared_entry() {
                     Command::AllocateProducerIds { count: 3 },
                     Command::UnregisterBroker { id: BrokerId(number) },
                 ]);
-                let Ok(Response::Batch(answers)) = handle.propose(batch, PATIENCE).await else { panic!() };
-                let [stale, ids, done] = &answers[..] else { panic!("{answers:?}") };
+                let Ok(Response::Batch(responses)) = handle.propose(batch, PATIENCE).await else { panic!() };
+                let [stale, ids, done] = &responses[..] else { panic!("{responses:?}") };
                 assert!(matches!(stale, Response::Rejected(Rejection::StaleBrokerEpoch { .. })), "{stale:?}");
                 let Response::ProducerIds { first, count: 3 } = ids else { panic!("{ids:?}") };
                 assert_eq!(*done, Response::Done);

@@ -23,7 +23,7 @@
 //!
 //! Time is simulated: `tokio::time::sleep` in a client returns at once, and a simulated minute takes a few
 //! seconds. Clients must take time from tokio and randomness from [`App::seed`]; threads and real sockets do
-//! not work there. Each of their loops must await a timer or an answer, because the clock stands still while a
+//! not work there. Each of their loops must await a timer or a response, because the clock stands still while a
 //! task is ready. Iterating over a `HashMap` breaks replay, since its order differs between runs.
 
 use crate::faults::FaultKind;

@@ -191,7 +191,7 @@ impl WorkCounters {
             EventKind::Assigned { .. } => self.rebalances += 1,
             EventKind::Probed { .. } => self.lookups += 1,
             EventKind::AccessChanged { outcome: Outcome::Acknowledged(()), .. } => self.access_changes += 1,
-            EventKind::AccessAnswer { answer, .. } => match answer {
+            EventKind::AccessAnswer { response, .. } => match response {
                 Admission::Served => self.access_served += 1,
                 Admission::LoginRefused(_) | Admission::Denied(_) => self.access_refused += 1,
                 Admission::Unknown(_) => {}

@@ -43,7 +43,7 @@ pub struct GatewayConfig {
     pub consumer_idle: Duration,
     /// Whether callers must log in and have rights, whatever other nodes demand.
     pub access: AccessConfig,
-    /// Time for which the answer to a request with an `Idempotency-Key` is repeated to retries.
+    /// Time for which the response to a request with an `Idempotency-Key` is repeated to retries.
     pub idempotency_window: Duration,
     /// Maximum number of such answers. The oldest are dropped first.
     pub idempotency_max_keys: usize,

@@ -39,7 +39,7 @@ pub trait GatewayExtension: Debug + Send + Sync {
         Box::pin(async { Ok(Rejections::new()) })
     }
 
-    /// Runs background work until `stop`. That comes after the gateway's last answer, so requests may wait for
+    /// Runs background work until `stop`. That comes after the gateway's last response, so requests may wait for
     /// this work.
     fn run(self: Arc<Self>, _stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async {})

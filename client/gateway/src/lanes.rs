@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const SHARED_TURNS: usize = 31;
 /// Most lanes that use their own turn at one time.
 const OWN_TURNS: usize = 225;
-/// Time without an answer after which a lane takes no more shared turns.
+/// Time without a response after which a lane takes no more shared turns.
 const STALLED: Duration = Duration::from_millis(500);
 
 /// The topics of a request.
@@ -34,7 +34,7 @@ pub(crate) struct Lanes {
 #[derive(Debug)]
 struct Lane {
     own: Semaphore,
-    /// Time of its last answer, or of its first request.
+    /// Time of its last response, or of its first request.
     answered: watch::Sender<Instant>,
 }
 
@@ -85,7 +85,7 @@ impl Lanes {
         self.reporter.waited(arrived.elapsed(), || entered.bottleneck());
         let began = Instant::now();
         let output = work.await;
-        // A time-out is no answer.
+        // A time-out is no response.
         if began.elapsed() < patience / 2 {
             lane.answered.send_replace(Instant::now());
         }

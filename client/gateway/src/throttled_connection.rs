@@ -1,6 +1,6 @@
-//! A connection wrapper for clients that do not wait for the answer. After a refusal, it stops reading for a
+//! A connection wrapper for clients that do not wait for the response. After a refusal, it stops reading for a
 //! while, so that TCP flow control holds the client back. Before closing, it reads the rest of a refused
-//! body: closing a socket with unread bytes sends a reset, and the client would lose the answer.
+//! body: closing a socket with unread bytes sends a reset, and the client would lose the response.
 
 use crate::app::AppState;
 use std::future::Future;
@@ -14,7 +14,7 @@ use strandline_limits::{Disconnect, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Maximum time to drain a refused body. By then the client has read the answer, or never will.
+/// Maximum time to drain a refused body. By then the client has read the response, or never will.
 const LAST_READS: Duration = Duration::from_secs(5);
 
 /// Shared flags with which the service of a connection controls how it is read.
@@ -75,7 +75,7 @@ pub(crate) struct ThrottledConnection<C> {
     control: ReadControl,
     recipient: Recipient,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Deadline for draining the connection, set once the last answer was sent.
+    /// Deadline for draining the connection, set once the last response was sent.
     closing: Option<Pin<Box<Sleep>>>,
 }
 

@@ -70,7 +70,7 @@ pub struct IngestConfig {
     pub retry_backoff_max_ms: u64,
     /// Timeout of a call to the store, in milliseconds.
     pub store_timeout_ms: u64,
-    /// Time that the answer to a request waits for its events to be processed, in milliseconds.
+    /// Time that the response to a request waits for its events to be processed, in milliseconds.
     pub wait_ms: u64,
     /// Maximum number of events in one request.
     pub max_events: usize,

@@ -186,7 +186,7 @@ impl Ingest {
         let producer = self
             .client
             .producer()
-            // Event ids spread the records over all partitions, so batches fill slowly; and the answer waits
+            // Event ids spread the records over all partitions, so batches fill slowly; and the response waits
             // for the store anyway.
             .linger(Duration::from_millis(5))
             .delivery_timeout(Duration::from_secs(12))

@@ -1,4 +1,4 @@
-//! The progress of the store as this gateway knows it. Requests wait for it, and most of their answers are
+//! The progress of the store as this gateway knows it. Requests wait for it, and most of their responses are
 //! derived from it.
 //!
 //! ```text

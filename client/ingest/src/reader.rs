@@ -184,7 +184,7 @@ impl Reader<'_> {
         if !self.store.shared() {
             return;
         }
-        // Without an answer, the next write finds out.
+        // Without a response, the next write finds out.
         let Ok(positions) = self.store.positions().await else { return };
         let next = |source: &Source| positions.get(source).map_or(0, |position| position.next);
         self.next.retain(|source, known| *known <= next(source));

@@ -1,13 +1,13 @@
-//! Submission of events: each is written to the log, and its answer waits for the outcome.
+//! Submission of events: each is written to the log, and its response waits for the outcome.
 //!
 //! ```text
-//!  event ─► log ─► the store has processed the record ─┬─ it has the record's content: that is the answer
+//!  event ─► log ─► the store has processed the record ─┬─ it has the record's content: that is the response
 //!                                                      └─ it may not: query the store
 //! ```
 //!
 //! The store may have other content if the event is a duplicate or failed, or if other gateways write to the
 //! store as well. The order of the log decides which records are duplicates, and all gateways read the same
-//! order: the first record of an event is the event. The answer compares the position of its own record with
+//! order: the first record of an event is the event. The response compares the position of its own record with
 //! the position that the store has for the event. If the broker itself refuses a second record with the same
 //! key, the delivery already says so.
 //!

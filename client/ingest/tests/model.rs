@@ -221,7 +221,7 @@ impl Model {
         }
     }
 
-    /// The events of each group and interval, with the groups in the order of the answer.
+    /// The events of each group and interval, with the groups in the order of the response.
     fn groups(&self, query: &SeriesQuery) -> Vec<(GroupKey, Vec<Vec<&Event>>)> {
         let mut groups: BTreeMap<GroupKey, Vec<Vec<&Event>>> = BTreeMap::new();
         for Row { event, .. } in self.rows.values().filter(|row| row.write.tenant == query.tenant) {

@@ -101,6 +101,6 @@ pub async fn silent(url: &str) {
     let made = proxy.sent.lock().unwrap().len();
     proxy.silent.send(made).unwrap();
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    let answers = async { tokio::try_join!(store.totals(), store.probe()) };
-    tokio::time::timeout(DEADLINE / 4, answers).await.expect("not only at the deadline").unwrap();
+    let responses = async { tokio::try_join!(store.totals(), store.probe()) };
+    tokio::time::timeout(DEADLINE / 4, responses).await.expect("not only at the deadline").unwrap();
 }

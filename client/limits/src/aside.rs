@@ -159,11 +159,11 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn work_needs_a_turn_while_it_computes_and_none_while_it_waits() {
         let turns = Semaphore::new(1);
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let mut work = pin!(in_turns(&turns, async { (answered.await, turns.available_permits()) }));
         assert!(work.as_mut().now_or_never().is_none());
         let other = turns.try_acquire().unwrap();
-        answer.send(7).unwrap();
+        response.send(7).unwrap();
         assert!(work.as_mut().now_or_never().is_none());
         drop(other);
         assert_eq!(work.await, (Ok(7), 0));

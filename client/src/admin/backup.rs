@@ -108,7 +108,7 @@ pub struct Restore {
 impl Admin {
     /// Returns all topics, ordered by name, as a majority of the voters knows them now.
     /// [`list_topics`](Self::list_topics) may return the outdated view of a node that is cut off. Later calls
-    /// of this client go to the leaders in this answer, or newer ones.
+    /// of this client go to the leaders in this response, or newer ones.
     pub async fn list_confirmed_topics(&self) -> Result<Vec<TopicDescription>> {
         self.all_topics(true).await
     }
@@ -141,19 +141,19 @@ impl Admin {
     /// has ended.
     pub async fn begin_restore(&self) -> Result<Restore> {
         let request = v1::InitProducerIdRequest { producer_id: -1, producer_epoch: -1 };
-        let answer = self
+        let response = self
             .client
             .inner
             .call("begin a restore".to_owned(), Via::Any, Effect::Idempotent, |mut wire, _| {
                 wire.init_producer_id(request)
             })
             .await?;
-        Ok(Restore { admin: self.clone(), producer_id: answer.producer_id, resumes: false })
+        Ok(Restore { admin: self.clone(), producer_id: response.producer_id, resumes: false })
     }
 
     /// Returns all quotas of the cluster.
     pub async fn quotas(&self) -> Result<Vec<Quota>> {
-        let answer = self
+        let response = self
             .client
             .inner
             .call("list quotas".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
@@ -164,7 +164,7 @@ impl Admin {
             true => Some(QuotaName::Default),
             false => name.map(QuotaName::Named),
         };
-        let quotas = answer.quotas.into_iter().map(|quota| Quota {
+        let quotas = response.quotas.into_iter().map(|quota| Quota {
             user: name(quota.user, quota.default_user),
             client_id: name(quota.client_id, quota.default_client_id),
             limits: quota.limits.into_iter().collect(),

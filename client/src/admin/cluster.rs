@@ -96,7 +96,7 @@ impl Admin {
     /// release to return.
     ///
     /// # Errors
-    /// `REJECTED` if another node does not answer, or if a node runs an older release. If the answer was lost, the
+    /// `REJECTED` if another node does not answer, or if a node runs an older release. If the response was lost, the
     /// upgrade [may have happened](crate::Error::may_have_happened).
     pub async fn upgrade(&self) -> Result<MetadataVersions> {
         self.ask_upgrade(false).await
@@ -104,19 +104,19 @@ impl Admin {
 
     async fn ask_upgrade(&self, dry_run: bool) -> Result<MetadataVersions> {
         let effect = if dry_run { Effect::ReadOnly } else { Effect::Idempotent };
-        let answer = self
+        let response = self
             .client
             .inner
             .call("upgrade".to_owned(), Via::Any, effect, |mut wire, _| {
                 wire.upgrade(v1::UpgradeRequest { dry_run })
             })
             .await?;
-        Ok(MetadataVersions { used: answer.used, possible: answer.possible })
+        Ok(MetadataVersions { used: response.used, possible: response.possible })
     }
 
     /// Returns the state of the cluster, from any node that answers.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
-        let answer = self
+        let response = self
             .client
             .inner
             .call("cluster status".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
@@ -124,26 +124,26 @@ impl Admin {
             })
             .await?;
         Ok(ClusterStatus {
-            brokers: answer.brokers.iter().map(Broker::from).collect(),
-            leaders: answer
+            brokers: response.brokers.iter().map(Broker::from).collect(),
+            leaders: response
                 .leaders
                 .iter()
                 .map(|l| LeaderCount { broker_id: l.broker_id, leads: l.leads, replicas: l.replicas })
                 .collect(),
-            cluster_id: answer.cluster_id,
-            node_id: answer.node_id,
-            version: answer.version,
-            raft_leader: answer.raft_leader,
-            raft_term: answer.raft_term,
-            raft_last_index: answer.raft_last_index,
-            raft_applied_index: answer.raft_applied_index,
-            voters: answer.voters,
-            learners: answer.learners,
-            topics: answer.topics,
-            partitions: answer.partitions,
-            under_replicated: answer.under_replicated,
-            leaderless: answer.leaderless,
-            confirmed: !answer.unconfirmed,
+            cluster_id: response.cluster_id,
+            node_id: response.node_id,
+            version: response.version,
+            raft_leader: response.raft_leader,
+            raft_term: response.raft_term,
+            raft_last_index: response.raft_last_index,
+            raft_applied_index: response.raft_applied_index,
+            voters: response.voters,
+            learners: response.learners,
+            topics: response.topics,
+            partitions: response.partitions,
+            under_replicated: response.under_replicated,
+            leaderless: response.leaderless,
+            confirmed: !response.unconfirmed,
         })
     }
 

@@ -57,14 +57,14 @@ impl Admin {
     pub async fn accept_loss(&self, partition: &TopicPartition, dry_run: bool) -> Result<AcceptedLoss> {
         // A second attempt would not return the offsets that the first one has given up.
         let effect = if dry_run { Effect::ReadOnly } else { Effect::NotIdempotent };
-        let answer = self
+        let response = self
             .operate(format!("accept the loss of records of {partition}"), effect, |mut wire| {
                 let topic = partition.topic.to_string();
                 let partition = partition.partition;
                 wire.accept_loss(v1::AcceptLossRequest { topic, partition, dry_run })
             })
             .await?;
-        let lost = answer.ranges.into_iter().map(|range| range.from..range.to).collect();
-        Ok(AcceptedLoss { lost, aborted_transactions: answer.aborted })
+        let lost = response.ranges.into_iter().map(|range| range.from..range.to).collect();
+        Ok(AcceptedLoss { lost, aborted_transactions: response.aborted })
     }
 }

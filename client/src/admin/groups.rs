@@ -59,14 +59,14 @@ pub struct GroupMember {
 impl Admin {
     /// Returns all groups of the cluster, ordered by name.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
-        let answer = self
+        let response = self
             .client
             .inner
             .call("list groups".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
                 wire.list_groups(v1::ListGroupsRequest {})
             })
             .await?;
-        let mut groups: Vec<_> = answer
+        let mut groups: Vec<_> = response
             .groups
             .into_iter()
             .map(|g| GroupListing { group: g.group, state: g.state, protocol_type: g.protocol_type })
@@ -80,7 +80,7 @@ impl Admin {
     /// # Errors
     /// `GROUP_NOT_FOUND`.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription> {
-        let answer = self
+        let response = self
             .client
             .inner
             .call(
@@ -90,8 +90,8 @@ impl Admin {
                 |mut wire, _| wire.describe_group(v1::DescribeGroupRequest { group: group.to_owned() }),
             )
             .await?;
-        let consumers = answer.protocol_type == "consumer";
-        let members = answer.members.into_iter().map(|m| GroupMember {
+        let consumers = response.protocol_type == "consumer";
+        let members = response.members.into_iter().map(|m| GroupMember {
             partitions: if consumers { partitions_of(&m.assignment) } else { Vec::new() },
             member_id: m.member_id,
             instance_id: (!m.instance_id.is_empty()).then_some(m.instance_id),
@@ -100,12 +100,12 @@ impl Admin {
         });
         Ok(GroupDescription {
             members: members.collect(),
-            group: answer.group,
-            state: answer.state,
-            generation: answer.generation,
-            protocol_type: answer.protocol_type,
-            protocol: answer.protocol,
-            coordinator: answer.coordinator,
+            group: response.group,
+            state: response.state,
+            generation: response.generation,
+            protocol_type: response.protocol_type,
+            protocol: response.protocol,
+            coordinator: response.coordinator,
         })
     }
 
@@ -137,7 +137,7 @@ impl Admin {
     /// for the start of the log, and −1 for its end.
     pub async fn group_commits(&self, group: &str) -> Result<BTreeMap<TopicPartition, CommittedOffset>> {
         let inner = &self.client.inner;
-        let answer = inner
+        let response = inner
             .call(
                 format!("offsets of group {group}"),
                 Via::Coordinator(group),
@@ -154,7 +154,7 @@ impl Admin {
             )
             .await?;
         let mut offsets = BTreeMap::new();
-        for committed in answer.offsets {
+        for committed in response.offsets {
             let Some(id) = id_from(&committed.topic_id) else { continue };
             let Some(topic) = inner.topic_by_id(id).await? else { continue };
             let tp = TopicPartition { topic: topic.name.clone(), partition: committed.partition };

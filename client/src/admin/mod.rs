@@ -34,7 +34,7 @@ impl Client {
 /// Manages topics, groups and the cluster. Created by [`Client::admin`]; cheap to clone.
 ///
 /// Calls that only read are retried until the client's [operation
-/// time-out](crate::ClientBuilder::operation_timeout). A change is not repeated if its answer was lost,
+/// time-out](crate::ClientBuilder::operation_timeout). A change is not repeated if its response was lost,
 /// unless repeating it is harmless. The error then says that it [may have
 /// happened](crate::Error::may_have_happened); look at the cluster before you try again. Each method lists
 /// the error codes that are specific to it.

@@ -46,14 +46,14 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if all nodes run a release without this call.
     pub async fn node_settings(&self) -> Result<Vec<NodeSetting>> {
-        let answer = self
+        let response = self
             .operate("list settings".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.list_settings(v1::ListSettingsRequest {})
             })
             .await?;
         let setting =
             |wire: v1::NodeSetting| NodeSetting { node: wire.node_id, key: wire.key, value: wire.value };
-        Ok(answer.settings.into_iter().map(setting).collect())
+        Ok(response.settings.into_iter().map(setting).collect())
     }
 
     /// Changes settings of one node, or of all nodes (`None`), without a restart: `replica.copy.bytes.per.second`,

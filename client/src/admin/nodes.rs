@@ -447,26 +447,26 @@ impl Admin {
     }
 
     async fn ask_drain(&self, request: v1::DrainRequest) -> Result<Vec<ReplicaMove>> {
-        let answer = self
+        let response = self
             .operate(format!("drain node {}", request.node_id), Effect::Idempotent, |mut wire| {
                 wire.drain(request)
             })
             .await?;
-        Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
+        Ok(response.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
     /// Returns what a drained node still holds.
     pub async fn drain_progress(&self, node: u64) -> Result<DrainProgress> {
-        let answer = self
+        let response = self
             .operate(format!("progress of node {node}"), Effect::ReadOnly, |mut wire| {
                 wire.drain_progress(v1::DrainProgressRequest { node_id: node })
             })
             .await?;
         Ok(DrainProgress {
-            leads: answer.leads,
-            replicas_left: answer.replicas_left,
-            stuck: answer.stuck,
-            orphaned: answer.orphaned,
+            leads: response.leads,
+            replicas_left: response.replicas_left,
+            stuck: response.stuck,
+            orphaned: response.orphaned,
         })
     }
 
@@ -483,14 +483,14 @@ impl Admin {
         with: Option<u64>,
         dry_run: bool,
     ) -> Result<Vec<ReplicaMove>> {
-        let answer = self
+        let response = self
             .operate(format!("replace node {node}"), Effect::Idempotent, |mut wire| {
                 let with = with.unwrap_or(0);
                 let request = v1::ReplaceNodeRequest { node_id: node, with, dry_run };
                 wire.replace_node(request)
             })
             .await?;
-        Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
+        Ok(response.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
     /// Like [`replace_node`](Self::replace_node), for several nodes that have lost their data and will come back under

@@ -56,22 +56,22 @@ impl Admin {
     pub async fn node_view(&self, address: &str, topics: bool, within: Duration) -> Result<NodeView> {
         let mut wire = self.client.inner.wire(address)?;
         let request = v1::MetadataRequest { all_topics: topics, ..Default::default() };
-        let answer = match tokio::time::timeout(within, wire.metadata(request)).await {
-            Ok(Ok(answer)) => answer.into_inner(),
+        let response = match tokio::time::timeout(within, wire.metadata(request)).await {
+            Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => return Err(Error::from_status(&status, address).without_effect()),
             Err(_) => {
                 return Err(Error::timed_out(format!("{address} did not respond within {within:?}")));
             }
         };
-        let mut brokers: Vec<Broker> = answer.brokers.iter().map(Broker::from).collect();
+        let mut brokers: Vec<Broker> = response.brokers.iter().map(Broker::from).collect();
         brokers.sort_by_key(|broker| broker.id);
         let mut topics: Vec<_> =
-            answer.topics.iter().filter_map(|topic| TopicDescription::parse(topic).ok()).collect();
+            response.topics.iter().filter_map(|topic| TopicDescription::parse(topic).ok()).collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(NodeView {
-            cluster_id: answer.cluster_id,
-            metadata_index: answer.metadata_index,
-            controller: answer.controller_id,
+            cluster_id: response.cluster_id,
+            metadata_index: response.metadata_index,
+            controller: response.controller_id,
             brokers,
             topics,
         })
@@ -145,7 +145,7 @@ impl Admin {
             let broker = brokers.iter().find(|broker| broker.id == leader && !broker.grpc.is_empty())?;
             Some((broker.grpc.clone(), partitions))
         });
-        let answers = futures::stream::iter(requests)
+        let responses = futures::stream::iter(requests)
             .map(|(address, partitions)| async move {
                 let mut results = Vec::with_capacity(partitions.len());
                 let Ok(wire) = self.client.inner.wire(&address) else { return results };
@@ -158,7 +158,7 @@ impl Admin {
                     };
                     let mut wire = wire.clone();
                     match tokio::time::timeout(within, wire.list_offsets(request)).await {
-                        Ok(Ok(answer)) => results.extend(answer.into_inner().partitions),
+                        Ok(Ok(response)) => results.extend(response.into_inner().partitions),
                         _ => break,
                     }
                 }
@@ -167,7 +167,8 @@ impl Admin {
             .buffer_unordered(CONCURRENCY)
             .collect::<Vec<_>>()
             .await;
-        let found = answers.into_iter().flatten().filter(|found| found.error.is_none() && found.offset >= 0);
+        let found =
+            responses.into_iter().flatten().filter(|found| found.error.is_none() && found.offset >= 0);
         let named = found.filter_map(|found| {
             let topic = names.get(&id_from(&found.topic_id)?)?.clone();
             Some((TopicPartition { topic, partition: found.partition }, found))

@@ -9,7 +9,7 @@ use strandline_wire::v1::operations_client::OperationsClient;
 
 pub(super) type Wire = OperationsClient<Channel>;
 
-answers!(
+responses!(
     DescribeNodesResponse,
     DescribeBottlenecksResponse,
     MovesResponse,

@@ -42,13 +42,13 @@ impl Admin {
             set: set.into_iter().collect(),
             unset: unset.into_iter().collect(),
         };
-        let mut answer = self
+        let mut response = self
             .operate(format!("alter topic {name}"), Effect::ReadOnly, |mut wire| {
                 wire.preview_topic_configs(request.clone())
             })
             .await?;
         let missing = || crate::Error::protocol(format!("the preview lacks topic {name}"));
-        answer.topics.pop().map(TopicChange::parse).ok_or_else(missing)
+        response.topics.pop().map(TopicChange::parse).ok_or_else(missing)
     }
 
     /// Makes the checks of [`alter_node_settings`](Self::alter_node_settings), without a change. Returns the keys of
@@ -67,11 +67,11 @@ impl Admin {
             set: set.into_iter().collect(),
             unset: unset.into_iter().collect(),
         };
-        let answer = self
+        let response = self
             .operate("check settings".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.preview_settings(request.clone())
             })
             .await?;
-        Ok(answer.topics.into_iter().map(TopicChange::parse).collect())
+        Ok(response.topics.into_iter().map(TopicChange::parse).collect())
     }
 }

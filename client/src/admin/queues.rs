@@ -183,7 +183,7 @@ pub enum JobAction {
     Run,
 }
 
-answers!(
+responses!(
     SettleJobResponse,
     ListQueuesResponse,
     DescribeQueuesResponse,
@@ -197,8 +197,8 @@ impl Admin {
     pub async fn list_queues(&self) -> Result<Vec<QueueListing>> {
         let what = "list share groups".to_owned();
         let request = v1::ListQueuesRequest {};
-        let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::list_queues, request).await?;
-        Ok(answer.queues.into_iter().map(QueueListing::parse).collect())
+        let response = self.call_queues(what, Effect::ReadOnly, QueuesClient::list_queues, request).await?;
+        Ok(response.queues.into_iter().map(QueueListing::parse).collect())
     }
 
     /// Returns a share group with its members and the figures of its partitions.
@@ -215,12 +215,13 @@ impl Admin {
         for groups in groups.chunks(DESCRIBED_MAX) {
             let what = "describe share groups".to_owned();
             let request = v1::DescribeQueuesRequest { groups: groups.to_vec() };
-            let answer =
+            let response =
                 self.call_queues(what, Effect::ReadOnly, QueuesClient::describe_queues, request).await?;
-            if answer.queues.len() != groups.len() {
+            if response.queues.len() != groups.len() {
                 return Err(Error::protocol("a broker left share groups out of its response"));
             }
-            described.extend(groups.iter().zip(answer.queues).map(|(group, wire)| description(group, wire)));
+            described
+                .extend(groups.iter().zip(response.queues).map(|(group, wire)| description(group, wire)));
         }
         Ok(described)
     }
@@ -279,11 +280,11 @@ impl Admin {
         let via = Via::Leader(&tp.topic, tp.partition);
         let effect = if validate_only { Effect::ReadOnly } else { Effect::NotIdempotent };
         let call = |connection: Connection, _| stub(connection.channel).settle_job(request.clone());
-        let answer = inner.call_with(inner.deadline(), via, effect, call).await.map_err(|error| {
+        let response = inner.call_with(inner.deadline(), via, effect, call).await.map_err(|error| {
             let what = format!("{verb} offset {offset} of {tp} for group {group}");
             error.reject_unsupported().lacking("decisions about single jobs").context(what)
         })?;
-        answer
+        response
             .before
             .map(QueueJob::parse)
             .ok_or_else(|| Error::protocol("the leader's response lacks the job"))
@@ -313,16 +314,16 @@ impl Admin {
     pub async fn group_configs(&self, group: &str) -> Result<Vec<GroupConfig>> {
         let what = format!("settings of group {group}");
         let call = QueuesClient::describe_group_configs;
-        let answer = self.call_queues(what, Effect::ReadOnly, call, named(group)).await?;
-        Ok(answer.configs.into_iter().map(GroupConfig::parse).collect())
+        let response = self.call_queues(what, Effect::ReadOnly, call, named(group)).await?;
+        Ok(response.configs.into_iter().map(GroupConfig::parse).collect())
     }
 
     /// Returns the settings that were set explicitly, by group. This includes groups that do not exist yet.
     pub async fn list_group_configs(&self) -> Result<BTreeMap<String, BTreeMap<String, String>>> {
         let what = "list the settings of groups".to_owned();
         let call = QueuesClient::list_group_configs;
-        let answer = self.call_queues(what, Effect::ReadOnly, call, v1::ListQueuesRequest {}).await?;
-        Ok(answer.groups.into_iter().map(|listed| (listed.group, listed.configs)).collect())
+        let response = self.call_queues(what, Effect::ReadOnly, call, v1::ListQueuesRequest {}).await?;
+        Ok(response.groups.into_iter().map(|listed| (listed.group, listed.configs)).collect())
     }
 
     /// Sets and removes settings of a group atomically. The group need not exist.
@@ -375,9 +376,9 @@ impl Admin {
     pub async fn export_queue(&self, group: &str) -> Result<BTreeMap<TopicPartition, Bytes>> {
         let what = format!("export share group {group}");
         let request = named(group);
-        let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::export_queue, request).await?;
+        let response = self.call_queues(what, Effect::ReadOnly, QueuesClient::export_queue, request).await?;
         let partitions =
-            answer.partitions.into_iter().map(|p| (TopicPartition::new(p.topic, p.partition), p.position));
+            response.partitions.into_iter().map(|p| (TopicPartition::new(p.topic, p.partition), p.position));
         Ok(partitions.collect())
     }
 

@@ -137,9 +137,9 @@ impl Admin {
         let request =
             v1::SetReplicationRequest { topic: topic.to_owned(), partition: None, replicas, dry_run };
         let what = format!("set the replicas of topic {topic}");
-        let answer =
+        let response =
             self.operate(what, Effect::Idempotent, |mut wire| wire.set_replication(request.clone())).await?;
-        Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
+        Ok(response.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
     /// Returns for each of these topics how many replicas partition 0, 1, … should have; for all topics if
@@ -153,7 +153,7 @@ impl Admin {
     /// empty.
     pub async fn replication(&self, topics: &[&str]) -> Result<BTreeMap<String, TopicReplication>> {
         let topics: Vec<String> = topics.iter().map(|name| (*name).to_owned()).collect();
-        let answer = self
+        let response = self
             .operate("intended replicas".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.describe_replication(v1::DescribeReplicationRequest { topics: topics.clone() })
             })
@@ -163,7 +163,7 @@ impl Admin {
             let v1::TopicReplication { topic, intended, minimums, pinned, .. } = topic;
             (topic, TopicReplication { intended, awaited, minimums, pinned })
         };
-        Ok(answer.topics.into_iter().map(parse).collect())
+        Ok(response.topics.into_iter().map(parse).collect())
     }
 
     /// Spreads replicas and leadership over the nodes by load, disk space and rack. Returns the moves, of
@@ -172,17 +172,17 @@ impl Admin {
     /// Unlike [automatic balancing](Self::balancing), this also moves [pinned](TopicReplication::pinned) partitions, and
     /// releases those that it moves.
     pub async fn rebalance(&self, dry_run: bool) -> Result<Vec<ReplicaMove>> {
-        let answer = self
+        let response = self
             .operate("rebalance".to_owned(), Effect::Idempotent, |mut wire| {
                 wire.rebalance(v1::RebalanceRequest { dry_run })
             })
             .await?;
-        Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
+        Ok(response.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
     /// Returns the moves under way, whether an administrator or the cluster itself ordered them.
     pub async fn moves(&self) -> Result<Vec<MoveProgress>> {
-        let answer = self
+        let response = self
             .operate("moves".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.list_moves(v1::ListMovesRequest::default())
             })
@@ -193,7 +193,7 @@ impl Admin {
             bytes_left: progress.bytes_left,
             rule: progress.rule,
         };
-        Ok(answer.moves.into_iter().map(progress).collect())
+        Ok(response.moves.into_iter().map(progress).collect())
     }
 
     /// Returns what moves, drains and changes of the number of replicas wait for, the most urgent first. With
@@ -237,12 +237,12 @@ impl Admin {
     /// replicas that they had.
     pub async fn cancel_moves(&self, topic: Option<&str>) -> Result<u32> {
         let topic = topic.unwrap_or_default();
-        let answer = self
+        let response = self
             .operate("cancel moves".to_owned(), Effect::Idempotent, |mut wire| {
                 wire.cancel_moves(v1::CancelMovesRequest { topic: topic.to_owned() })
             })
             .await?;
-        Ok(answer.cancelled)
+        Ok(response.cancelled)
     }
 
     /// Moves the leadership of a partition to the replica on node `to`, which must be in sync; `None`: to the
@@ -257,7 +257,7 @@ impl Admin {
     /// Returns the living replicas that [`elect_unclean`](Self::elect_unclean) could choose, and what each
     /// election would give up.
     pub async fn unclean_choices(&self, partition: &TopicPartition) -> Result<Vec<UncleanChoice>> {
-        let answer = self
+        let response = self
             .operate(format!("describe an election of {partition}"), Effect::ReadOnly, |mut wire| {
                 let topic = partition.topic.to_string();
                 let partition = partition.partition;
@@ -270,7 +270,7 @@ impl Admin {
             high_watermark: choice.high_watermark,
             best: choice.best,
         };
-        Ok(answer.choices.into_iter().map(choice).collect())
+        Ok(response.choices.into_iter().map(choice).collect())
     }
 
     /// Makes a living replica the leader of a partition of which no eligible replica is alive: the one on

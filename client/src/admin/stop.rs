@@ -67,7 +67,7 @@ impl Admin {
     /// Returns what the stop of a node would interrupt now. Other nodes count only if they answer, because the
     /// cluster takes seconds to give up one that hangs. A node that is down already interrupts nothing more.
     ///
-    /// The answer reserves nothing: two callers may each be told that another node can stop.
+    /// The response reserves nothing: two callers may each be told that another node can stop.
     ///
     /// # Errors
     /// `NODE_NOT_FOUND`; `CLUSTER_NOT_READY` if no majority confirms the state; `ACCESS_DENIED` if the user may not

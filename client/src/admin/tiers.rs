@@ -40,7 +40,7 @@ pub struct TierDescription {
     pub last_run: Option<String>,
     /// The cause, while objects cannot be listed, replaced or deleted.
     pub upkeep_error: Option<String>,
-    /// Whether the leader has compared the bucket for this answer; see [`Admin::check_tier`].
+    /// Whether the leader has compared the bucket for this response; see [`Admin::check_tier`].
     pub is_checked: bool,
 }
 
@@ -98,7 +98,7 @@ impl Admin {
         let topic = inner.topic(&tp.topic, false).await?;
         let what = format!("check the objects of {tp}");
         let via = Via::Leader(&tp.topic, tp.partition);
-        let answer = inner
+        let response = inner
             .call(what, via, Effect::ReadOnly, |mut wire, leader_epoch| {
                 wire.list_offsets(v1::ListOffsetsRequest {
                     partitions: vec![v1::ListOffsetsPartition {
@@ -114,6 +114,6 @@ impl Admin {
                 })
             })
             .await?;
-        Ok(answer.partitions.first().and_then(TierDescription::parse))
+        Ok(response.partitions.first().and_then(TierDescription::parse))
     }
 }

@@ -108,7 +108,7 @@ impl Admin {
     ///
     /// # Errors
     /// `TOPIC_EXISTS`, `INVALID_TOPIC`, `INVALID_PARTITIONS`, `INVALID_REPLICATION_FACTOR`, `INVALID_CONFIG`.
-    /// If the answer was lost, the topic [may exist](crate::Error::may_have_happened).
+    /// If the response was lost, the topic [may exist](crate::Error::may_have_happened).
     /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) for 0 partitions or replicas.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<CreatedTopic> {
         // Brokers take 0 for a number that is not set.
@@ -133,16 +133,16 @@ impl Admin {
             may_grow: topic.may_grow,
             timeout_ms: millis(timeout),
         };
-        let answer = inner
+        let response = inner
             .call(format!("create topic {}", topic.name), Via::Any, Effect::NotIdempotent, |mut wire, _| {
                 wire.create_topic(request.clone())
             })
             .await?;
         self.changed(&topic.name);
         Ok(CreatedTopic {
-            id: id_from(&answer.topic_id).unwrap_or_default(),
-            partitions: answer.partitions,
-            replication_factor: answer.replication_factor,
+            id: id_from(&response.topic_id).unwrap_or_default(),
+            partitions: response.partitions,
+            replication_factor: response.replication_factor,
         })
     }
 
@@ -153,8 +153,8 @@ impl Admin {
 
     pub(super) async fn all_topics(&self, confirmed: bool) -> Result<Vec<TopicDescription>> {
         let request = v1::MetadataRequest { all_topics: true, confirmed, ..Default::default() };
-        let answer = self.metadata(request).await?;
-        let mut topics = answer.topics.iter().map(TopicDescription::parse).collect::<Result<Vec<_>>>()?;
+        let response = self.metadata(request).await?;
+        let mut topics = response.topics.iter().map(TopicDescription::parse).collect::<Result<Vec<_>>>()?;
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
@@ -191,7 +191,7 @@ impl Admin {
             let mut last = Error::timed_out("no broker returned the cluster's metadata in time");
             loop {
                 match tokio::time::timeout_at(deadline, inner.fetch_metadata(&request)).await {
-                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Ok(response)) => return Ok(response),
                     Ok(Err(error)) => last = error,
                     Err(_) => {}
                 }
@@ -205,14 +205,14 @@ impl Admin {
     /// # Errors
     /// `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn topic_configs(&self, name: &str) -> Result<Vec<TopicConfig>> {
-        let answer = self
+        let response = self
             .client
             .inner
             .call(format!("describe topic {name}"), Via::Any, Effect::ReadOnly, |mut wire, _| {
                 wire.describe_topic_configs(v1::DescribeTopicConfigsRequest { name: name.to_owned() })
             })
             .await?;
-        Ok(answer.configs.into_iter().map(TopicConfig::parse).collect())
+        Ok(response.configs.into_iter().map(TopicConfig::parse).collect())
     }
 
     /// Sets the configuration keys in `set`, and resets those in `unset` to their defaults. Either all
@@ -293,7 +293,7 @@ impl Admin {
         let tp = partition;
         let steps = async {
             let topic = self.known(tp).await?;
-            let answer = inner
+            let response = inner
                 .call(
                     format!("delete records of {tp}"),
                     Via::Leader(&tp.topic, tp.partition),
@@ -307,7 +307,7 @@ impl Admin {
                     },
                 )
                 .await?;
-            Ok(answer.log_start_offset)
+            Ok(response.log_start_offset)
         };
         inner.operation(steps).await
     }

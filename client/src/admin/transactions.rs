@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_wire::v1;
 use strandline_wire::v1::transactions_client::TransactionsClient;
 
-answers!(TransactionsResponse, AbortTransactionResponse);
+responses!(TransactionsResponse, AbortTransactionResponse);
 
 /// A transactional id with its open or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::fmt;
 use strandline_wire::v1;
 
-answers!(ExportUsersResponse);
+responses!(ExportUsersResponse);
 
 const MECHANISMS: [(&str, v1::ScramMechanism); 2] =
     [("SCRAM-SHA-256", v1::ScramMechanism::ScramSha256), ("SCRAM-SHA-512", v1::ScramMechanism::ScramSha512)];

@@ -120,7 +120,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long to wait for the answer to one request. After that its outcome counts as unknown.
+    /// Sets how long to wait for the response to one request. After that its outcome counts as unknown.
     /// Default: 10 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = bounded(timeout);
@@ -320,7 +320,7 @@ impl Client {
         self.inner.fork_rng().random()
     }
 
-    /// Returns the id of the cluster, or an empty string before the first answer.
+    /// Returns the id of the cluster, or an empty string before the first response.
     pub fn cluster_id(&self) -> String {
         self.inner.metadata.lock().cluster_id().to_owned()
     }

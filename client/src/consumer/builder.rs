@@ -188,14 +188,14 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets the maximum size of the answer to a fetch, in bytes. A single batch may exceed it. Default: 4
+    /// Sets the maximum size of the response to a fetch, in bytes. A single batch may exceed it. Default: 4
     /// MiB.
     pub fn fetch_max_bytes(mut self, bytes: u32) -> Self {
         self.options.fetch_max_bytes = bytes;
         self
     }
 
-    /// Sets how many bytes of one partition an answer may contain. A single batch may exceed it. Default: 1
+    /// Sets how many bytes of one partition a response may contain. A single batch may exceed it. Default: 1
     /// MiB.
     pub fn partition_fetch_bytes(mut self, bytes: u32) -> Self {
         self.options.partition_fetch_bytes = bytes;

@@ -258,7 +258,7 @@ impl ConsumerHandle {
                 error
             }
             Some(ErrorCode::IllegalGeneration) if self.shared.group.is_joining(member) => {
-                // The next generation has formed, but this member has not received the answer that names it.
+                // The next generation has formed, but this member has not received the response that names it.
                 let rebalancing = Error::new(
                     ErrorKind::Broker(ErrorCode::RebalanceInProgress),
                     format!(
@@ -280,7 +280,7 @@ impl ConsumerHandle {
                 let rebalanced = |what: &str| {
                     Error::new(ErrorKind::Rebalanced, format!("the offsets {what}: {why} ({error})"))
                 };
-                // An earlier attempt of the same call may have been accepted although its answer was lost.
+                // An earlier attempt of the same call may have been accepted although its response was lost.
                 match error.may_have_happened() {
                     true => rebalanced("may or may not be committed").with_possible_effect(),
                     false => rebalanced("were not committed"),

@@ -91,9 +91,9 @@ pub(super) async fn join_and_sync(
         error = inner.until_given_up(&address) => return Err(join_failure(shared, group, &error)),
     };
     let joined = match outcome {
-        Ok(Ok(answer)) => {
+        Ok(Ok(response)) => {
             inner.health.addresses.note_reached(&address);
-            answer.into_inner()
+            response.into_inner()
         }
         Ok(Err(status)) => {
             let error = Error::from_status(&status, &address);

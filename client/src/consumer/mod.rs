@@ -212,7 +212,7 @@ impl Consumer {
         // Buffered records must not keep the task from yielding: on a runtime with one thread, heartbeats and
         // commits need that thread, too.
         let budget = ready!(coop::poll_proceed(cx));
-        let answer = loop {
+        let response = loop {
             if let Some(record) = self.reader.next_buffered(&self.handle.shared) {
                 break Some(Ok(record));
             }
@@ -227,7 +227,7 @@ impl Consumer {
             }
         };
         budget.made_progress();
-        Poll::Ready(answer)
+        Poll::Ready(response)
     }
 
     /// Reads the shared state: whether there is something to hand out, and whether it may be handed out.

@@ -80,8 +80,8 @@ async fn check_names(shared: &Shared) -> Infallible {
 
 /// Returns the error of a topic that cannot be described; a final one if there is any.
 async fn describe(shared: &Shared, topics: Vec<String>) -> Result<()> {
-    let answer =
+    let response =
         shared.client.inner.fetch_metadata(&v1::MetadataRequest { topics, ..Default::default() }).await?;
-    let errors = answer.topics.iter().filter_map(|topic| TopicDescription::parse(topic).err());
+    let errors = response.topics.iter().filter_map(|topic| TopicDescription::parse(topic).err());
     errors.min_by_key(Error::is_retriable).map_or(Ok(()), Err)
 }

@@ -32,7 +32,7 @@ fn consumer() -> Consumer {
     consumer
 }
 
-/// Stores batches as the fetcher does with an answer.
+/// Stores batches as the fetcher does with a response.
 fn feed(consumer: &ConsumerHandle, base: i64, counts: &[usize]) {
     store(
         consumer,
@@ -40,12 +40,12 @@ fn feed(consumer: &ConsumerHandle, base: i64, counts: &[usize]) {
     );
 }
 
-fn store(consumer: &ConsumerHandle, answer: &Fetched) {
+fn store(consumer: &ConsumerHandle, response: &Fetched) {
     let fed = consumer.shared.change(|state| {
         let later = Instant::now() + Duration::from_secs(3600);
         let want = state.positions.due_fetches(later, 1 << 20).remove(0);
         assert_eq!(want.partition, tp());
-        state.positions.fetched(&want.partition, want.incarnation, answer)
+        state.positions.fetched(&want.partition, want.incarnation, response)
     });
     assert!(fed);
 }

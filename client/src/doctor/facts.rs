@@ -61,14 +61,14 @@ impl Facts {
     }
 }
 
-/// Waits for a part, and notes the reason if there is no answer.
+/// Waits for a part, and notes the reason if there is no response.
 async fn part<T: Default>(
     what: &str,
     skipped: &parking_lot::Mutex<Vec<String>>,
     ask: impl Future<Output = Result<T>>,
 ) -> T {
     let why = match tokio::time::timeout(PART_TIMEOUT, ask).await {
-        Ok(Ok(answer)) => return answer,
+        Ok(Ok(response)) => return response,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no response within {} s", PART_TIMEOUT.as_secs()),
     };

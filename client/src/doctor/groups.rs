@@ -71,10 +71,10 @@ pub(super) async fn gather(
         let offsets = admin.group_offsets(&group.group).await.ok()?;
         Some((group, offsets))
     });
-    let answers: Vec<_> = asked.buffered(CONCURRENCY).filter_map(std::future::ready).collect().await;
+    let responses: Vec<_> = asked.buffered(CONCURRENCY).filter_map(std::future::ready).collect().await;
     let mut behind: Vec<GroupFacts> = Vec::new();
     let mut reads_left = MAX_READS;
-    for (group, offsets) in answers {
+    for (group, offsets) in responses {
         let mut facts = GroupFacts {
             name: group.group,
             has_members: group.state != "Empty",

@@ -79,7 +79,7 @@ impl<'a> Place<'a> {
 
     /// Whether the listeners of one name should answer here: this program uses them, one of them does answer, or the
     /// node has no other for their protocol and advertises the same host as for this program.
-    fn is_expected(&self, name: &str, groups: &Groups<'_>, answers: &Answers) -> bool {
+    fn is_expected(&self, name: &str, groups: &Groups<'_>, responses: &Answers) -> bool {
         let here =
             || groups.values().flatten().filter(|(id, _)| *id == self.node).map(|(_, listener)| listener);
         let is_only_choice = here().any(|listener| {
@@ -87,17 +87,17 @@ impl<'a> Place<'a> {
                 && host(&listener.advertised) == host(&self.own.advertised)
                 && here().filter(|other| other.protocol == listener.protocol).count() == 1
         });
-        self.own.name == name || is_only_choice || is_any_reached(name, answers)
+        self.own.name == name || is_only_choice || is_any_reached(name, responses)
     }
 }
 
 /// Whether the listener of this name answers on some node, which shows that this program is in the network of its clients.
-fn is_any_reached(name: &str, answers: &Answers) -> bool {
-    answers.iter().any(|((id, asked), answer)| asked == name && is_at(answer, *id, name))
+fn is_any_reached(name: &str, responses: &Answers) -> bool {
+    responses.iter().any(|((id, asked), response)| asked == name && is_at(response, *id, name))
 }
 
-fn is_at(answer: &Answer, id: u64, listener: &str) -> bool {
-    matches!(answer, Answer::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
+fn is_at(response: &Answer, id: u64, listener: &str) -> bool {
+    matches!(response, Answer::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
 }
 
 /// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use. After
@@ -145,7 +145,7 @@ async fn ask_listener(
     let address = &listener.advertised;
     let name = listener.name.clone();
     let question = ask_introduction(&admin.client.inner, address, cluster);
-    let mut answer = match tokio::time::timeout(TIMEOUT, question).await {
+    let mut response = match tokio::time::timeout(TIMEOUT, question).await {
         Ok(Ok(bytes)) => match Introduction::decode(&bytes) {
             Some(introduction) => Answer::Node(introduction),
             None if bytes.first() == Some(&TLS_ALERT)
@@ -162,11 +162,13 @@ async fn ask_listener(
         Err(_) => Answer::Missing(format!("no response within {} s", TIMEOUT.as_secs())),
     };
     // A proxy that routes by TLS passes only real calls on.
-    if is_used && !matches!(answer, Answer::Node(_)) && admin.node_view(address, false, TIMEOUT).await.is_ok()
+    if is_used
+        && !matches!(response, Answer::Node(_))
+        && admin.node_view(address, false, TIMEOUT).await.is_ok()
     {
-        answer = Answer::Node(Introduction::Listener { node, name: name.clone() });
+        response = Answer::Node(Introduction::Listener { node, name: name.clone() });
     }
-    ((node, name), answer)
+    ((node, name), response)
 }
 
 /// Returns the listeners that could not be checked from here.
@@ -177,21 +179,21 @@ pub(super) fn unchecked(survey: &Survey) -> Vec<String> {
 /// Adds the findings, and returns the listeners that could not be checked from here.
 pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<String> {
     let groups = groups(survey);
-    let answers = &survey.addresses;
+    let responses = &survey.addresses;
     let mut unchecked = Vec::new();
-    let place = Place::of(survey, &groups).filter(|_| !answers.is_empty());
+    let place = Place::of(survey, &groups).filter(|_| !responses.is_empty());
     for (name, group) in &groups {
         missing(name, &groups, findings);
-        if shared(group, place.as_ref(), answers, findings) {
+        if shared(group, place.as_ref(), responses, findings) {
             continue;
         }
         let Some(place) = &place else { continue };
-        let is_expected = place.is_expected(name, &groups, answers);
+        let is_expected = place.is_expected(name, &groups, responses);
         let mut is_checked = true;
         for (id, listener) in group {
-            let answer = answers.get(&(*id, listener.name.clone()));
-            let leads = match answer {
-                Some(answer) if is_at(answer, *id, name) => continue,
+            let response = responses.get(&(*id, listener.name.clone()));
+            let leads = match response {
+                Some(response) if is_at(response, *id, name) => continue,
                 // A load balancer may stand in front of the gateways.
                 Some(Answer::Node(Introduction::Listener { name: found, .. }))
                     if found == name && listener.protocol == "http" && users(group, listener).len() > 1 =>
@@ -231,7 +233,8 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
                 listener.bound
             );
             // Behind a tunnel or a firewall, this program reaches no node although all clients may.
-            let may_be_outside = matches!(answer, Some(Answer::Missing(_))) && !is_any_reached(name, answers);
+            let may_be_outside =
+                matches!(response, Some(Answer::Missing(_))) && !is_any_reached(name, responses);
             let kind = if may_be_outside { &UNREACHABLE } else { &ADDRESS_WRONG };
             add(findings, kind, vec![*id], what, cure);
         }
@@ -267,7 +270,7 @@ fn users(group: &[(u64, &ListenerReport)], listener: &ListenerReport) -> Vec<u64
 fn shared(
     group: &[(u64, &ListenerReport)],
     place: Option<&Place<'_>>,
-    answers: &Answers,
+    responses: &Answers,
     findings: &mut Vec<Finding>,
 ) -> bool {
     let before = findings.len();
@@ -288,10 +291,9 @@ fn shared(
             nodes(&users)
         );
         // The node to which the address leads is right.
-        let owner = users
-            .iter()
-            .copied()
-            .find(|id| answers.get(&(*id, name.clone())).is_some_and(|answer| is_at(answer, *id, name)));
+        let owner = users.iter().copied().find(|id| {
+            responses.get(&(*id, name.clone())).is_some_and(|response| is_at(response, *id, name))
+        });
         let wrong: Vec<u64> = users.into_iter().filter(|id| Some(*id) != owner).collect();
         let cure =
             format!("Set {} on {} to an address that leads to no other node", key(listener), nodes(&wrong));

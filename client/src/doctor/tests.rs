@@ -466,7 +466,7 @@ fn reports_of_nodes_are_compared() {
 async fn the_marks_that_an_older_node_drops_come_from_a_newer_one() {
     let (broker, _server, client) = crate::mock::Broker::start();
     let admin = client.build().unwrap().admin();
-    let answer = |same_everywhere| {
+    let response = |same_everywhere| {
         let report = Some(v1::NodeReport { same_everywhere, ..Default::default() });
         v1::DescribeNodesResponse {
             nodes: vec![v1::NodeAnswer { report, ..Default::default() }],

@@ -123,7 +123,7 @@ reasons! {
     LeaderNotAvailable = 6, "LEADER_NOT_AVAILABLE";
     /// There are fewer in-sync replicas than `min.insync.replicas`. Nothing was appended. Retriable.
     NotEnoughReplicas = 7, "NOT_ENOUGH_REPLICAS";
-    /// The offset is not in the log. The answer has the log start offset and the high watermark.
+    /// The offset is not in the log. The response has the log start offset and the high watermark.
     OffsetOutOfRange = 8, "OFFSET_OUT_OF_RANGE";
     /// The new leader has not reached the start of its epoch yet (KIP-207). Retriable.
     OffsetNotAvailable = 9, "OFFSET_NOT_AVAILABLE";
@@ -173,7 +173,7 @@ reasons! {
     IllegalGeneration = 30, "ILLEGAL_GENERATION";
     /// The group does not have this member.
     UnknownMemberId = 31, "UNKNOWN_MEMBER_ID";
-    /// The member has to join again with the id in the answer.
+    /// The member has to join again with the id in the response.
     MemberIdRequired = 32, "MEMBER_ID_REQUIRED";
     /// Another member with the same group instance id has replaced this one.
     FencedInstanceId = 33, "FENCED_INSTANCE_ID";

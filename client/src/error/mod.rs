@@ -60,7 +60,7 @@ pub struct LeaderHint {
 pub enum ErrorKind {
     /// A broker returned this error code.
     Broker(ErrorCode),
-    /// No answer arrived, or none that tells the outcome. The operation may have taken effect.
+    /// No response arrived, or none that tells the outcome. The operation may have taken effect.
     Indeterminate,
     /// No broker could be reached. Nothing was sent.
     Connection,
@@ -104,7 +104,7 @@ pub enum ErrorKind {
     /// The group removed this member or assigned its partitions to others, so its offsets cannot be
     /// committed.
     Rebalanced,
-    /// A broker belongs to another cluster, or its answer violates the protocol.
+    /// A broker belongs to another cluster, or its response violates the protocol.
     Protocol,
     /// The producer or consumer was closed.
     Closed,
@@ -176,7 +176,7 @@ impl Error {
         Self::new(ErrorKind::Protocol, message)
     }
 
-    /// Converts the error in an answer. Both `None` and the code `NONE` mean success.
+    /// Converts the error in a response. Both `None` and the code `NONE` mean success.
     pub(crate) fn from_wire(error: Option<&v1::Error>) -> Option<Error> {
         let error = error?;
         let code = match ErrorCode::try_from(error.code) {

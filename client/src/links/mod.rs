@@ -42,7 +42,7 @@ use strandline_wire::v1::links_client::LinksClient;
 /// Time for a node to answer a check. It gives the other nodes a minute.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
 
-answers!(
+responses!(
     CheckLinkResponse,
     MovedTopicsResponse,
     LinkStatusResponse,

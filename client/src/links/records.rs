@@ -166,12 +166,12 @@ impl Links {
     }
 }
 
-fn decode(tp: &TopicPartition, offset: Option<i64>, answer: v1::LinkRecordsResponse) -> Result<LinkPage> {
-    if offset.zip(answer.next_offset).is_some_and(|(asked, next)| next <= asked) {
+fn decode(tp: &TopicPartition, offset: Option<i64>, response: v1::LinkRecordsResponse) -> Result<LinkPage> {
+    if offset.zip(response.next_offset).is_some_and(|(asked, next)| next <= asked) {
         return Err(Error::protocol(format!("the node's response about {tp} does not advance")));
     }
-    let fetched = v1::FetchPartitionResult { batches: answer.batches, ..Default::default() };
+    let fetched = v1::FetchPartitionResult { batches: response.batches, ..Default::default() };
     let options = ReadOptions { max_records: usize::MAX, ..ReadOptions::default() };
     let records = page(tp, offset.unwrap_or(0), options, fetched, &Default::default())?.records;
-    Ok(LinkPage { records, next_offset: answer.next_offset })
+    Ok(LinkPage { records, next_offset: response.next_offset })
 }

@@ -131,7 +131,7 @@ impl Credentials {
 
     /// Logs in with tokens from a function. It is called before the first call to the cluster, again before a
     /// token expires, and after the cluster has refused one. It may take its time: calls continue with the
-    /// old token while that is valid. After a minute without an answer it is called again.
+    /// old token while that is valid. After a minute without a response it is called again.
     ///
     /// If a token expires while a producer is running, the producer sends its records in flight again with the next
     /// token, and the cluster stores each of them once.
@@ -218,8 +218,9 @@ impl Credentials {
         let token = match &self.0 {
             Source::TokenFile(path) => Token::new(files::read_text(path)?),
             Source::Provider(provider) => {
-                let answer = tokio::time::timeout(PROVIDER_TIMEOUT, provider()).await;
-                answer.map_err(|_| format!("its provider did not respond within {PROVIDER_TIMEOUT:?}"))??
+                let response = tokio::time::timeout(PROVIDER_TIMEOUT, provider()).await;
+                response
+                    .map_err(|_| format!("its provider did not respond within {PROVIDER_TIMEOUT:?}"))??
             }
             Source::Password { .. } | Source::Token(_) => unreachable!("these have a fixed header"),
         };

@@ -83,7 +83,7 @@ async fn a_slow_provider_is_asked_once_and_delays_calls_only_while_there_is_no_t
     assert_eq!((first.to_str().unwrap(), asked.load(Ordering::Relaxed)), ("Bearer t0", 1));
     assert!(began.elapsed() < Duration::from_secs(12), "{:?}", began.elapsed());
 
-    // The lifetime counts from the answer on.
+    // The lifetime counts from the response on.
     tokio::time::advance(Duration::from_secs(79)).await;
     assert_eq!(login.header().await.unwrap(), "Bearer t0");
     assert_eq!(asked.load(Ordering::Relaxed), 1);

@@ -30,7 +30,7 @@ use tonic::Status;
 const PRODUCE_BATCHES_MAX: usize = 4096;
 const FETCH_PARTITIONS_MAX: usize = 10_000;
 
-/// Effect of a fault on a call, before or instead of its answer.
+/// Effect of a fault on a call, before or instead of its response.
 pub(crate) enum Fault {
     Refuse(ErrorCode),
     Wait(Arc<Notify>),

@@ -45,9 +45,9 @@ impl Service {
         request: Request<Q>,
         serve: impl FnOnce(Arc<Broker>, Q, mpsc::Sender<Result<A, Status>>) -> F,
     ) -> Answer<Answers<A>> {
-        let (sender, answers) = mpsc::channel(64);
+        let (sender, responses) = mpsc::channel(64);
         tokio::spawn(serve(self.0.clone(), request.into_inner(), sender));
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 }
 
@@ -176,9 +176,9 @@ impl Strandline for Service {
             loop {
                 let request = requests.next().await?.ok()?;
                 broker.fault("produce").await;
-                let answer = broker.state.lock().produce(&request);
+                let response = broker.state.lock().produce(&request);
                 broker.changed.notify_waiters();
-                sender.send(Ok(answer)).await.ok()?;
+                sender.send(Ok(response)).await.ok()?;
                 let throttle = broker.state.lock().throttle;
                 tokio::time::sleep(throttle).await;
             }
@@ -189,13 +189,13 @@ impl Strandline for Service {
         self.stream(request, |broker, mut requests, sender| async move {
             loop {
                 let request = requests.next().await?.ok()?;
-                let mut answer = broker.state.lock().fetch(&request);
-                if answer.partitions.is_empty() {
+                let mut response = broker.state.lock().fetch(&request);
+                if response.partitions.is_empty() {
                     let wait = Duration::from_millis(u64::from(request.max_wait_ms).min(20));
                     let _ = tokio::time::timeout(wait, broker.changed.notified()).await;
-                    answer = broker.state.lock().fetch(&request);
+                    response = broker.state.lock().fetch(&request);
                 }
-                sender.send(Ok(answer)).await.ok()?;
+                sender.send(Ok(response)).await.ok()?;
             }
         })
     }

@@ -1,4 +1,4 @@
-//! Requests and answers of the Produce stream, and what an answer means for a batch.
+//! Requests and answers of the Produce stream, and what a response means for a batch.
 //!
 //! Known limitation: when the outcome of a record stays unknown for good, the batches after it in that partition are
 //! reported as unknown too (`ended_unacknowledged`). Sending them again under their old numbers could settle them,
@@ -109,11 +109,11 @@ pub(super) fn ended_unacknowledged(verdict: Verdict, last: Option<Error>) -> Err
     }
 }
 
-/// The answer to one attempt to send a batch.
+/// The response to one attempt to send a batch.
 pub(super) enum Answer<'a> {
     /// The broker's result.
     Result(&'a v1::ProducePartitionResult),
-    /// No answer arrived, for this reason.
+    /// No response arrived, for this reason.
     Lost(&'a Error),
 }
 
@@ -127,9 +127,9 @@ fn key_duplicates(reported: &[v1::RepeatedRecord]) -> Box<[(u32, i64)]> {
     duplicates.into()
 }
 
-/// Derives the outcome of the attempt from its answer.
-pub(super) fn interpret(answer: &Answer<'_>) -> (Outcome, Option<BatchReceipt>, Option<Error>) {
-    let result = match answer {
+/// Derives the outcome of the attempt from its response.
+pub(super) fn interpret(response: &Answer<'_>) -> (Outcome, Option<BatchReceipt>, Option<Error>) {
+    let result = match response {
         Answer::Lost(error) => return (Outcome::Unknown, None, Some((*error).clone())),
         Answer::Result(result) => result,
     };

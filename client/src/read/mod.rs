@@ -18,7 +18,7 @@ use strandline_record::{BatchError, SharedBatchIter};
 use strandline_wire::v1;
 use tokio::time::Instant;
 
-/// Time that a broker gets to end the stream of a read after its answer.
+/// Time that a broker gets to end the stream of a read after its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits for [`Client::read`].
@@ -119,7 +119,7 @@ impl Client {
         wait: Duration,
     ) -> BoxFuture<'a, Result<v1::FetchPartitionResult>> {
         Box::pin(async move {
-            let answer = self
+            let response = self
                 .inner
                 .call(
                     format!("read {tp} from offset {offset}"),
@@ -143,25 +143,25 @@ impl Client {
                             isolation: self.isolation.wire(),
                         };
                         Box::pin(async move {
-                            // The stream of requests must stay open until the answer has arrived, and must end then or
+                            // The stream of requests must stay open until the response has arrived, and must end then or
                             // when the call is dropped: a connection has a limited number of streams.
                             let (open, closed) = tokio::sync::oneshot::channel::<()>();
                             let requests = futures::stream::once(std::future::ready(request));
                             let requests = requests.chain(futures::stream::pending()).take_until(closed);
-                            let mut answers = wire.fetch(requests).await?.into_inner();
-                            let answer = answers.message().await?;
+                            let mut responses = wire.fetch(requests).await?.into_inner();
+                            let response = responses.message().await?;
                             drop(open);
                             // Lets the broker end its half, so that the stream is not reset.
                             tokio::spawn(async move {
-                                tokio::time::timeout(CLOSE_TIMEOUT, answers.message()).await.is_ok()
+                                tokio::time::timeout(CLOSE_TIMEOUT, responses.message()).await.is_ok()
                             });
                             let ended = || tonic::Status::unavailable("the stream ended without a response");
-                            answer.map(tonic::Response::new).ok_or_else(ended)
+                            response.map(tonic::Response::new).ok_or_else(ended)
                         })
                     },
                 )
                 .await?;
-            answer.partitions.into_iter().next().ok_or_else(|| {
+            response.partitions.into_iter().next().ok_or_else(|| {
                 Error::protocol(format!("the leader of {tp} left the partition out of its response"))
             })
         })
@@ -192,7 +192,7 @@ pub(crate) fn out_of_range(
     ))
 }
 
-/// Decodes the answer to a fetch.
+/// Decodes the response to a fetch.
 pub(crate) fn page(
     tp: &TopicPartition,
     offset: i64,

@@ -136,11 +136,12 @@ impl Schemas {
             guid: options.guid.map(|guid| guid.to_string()).unwrap_or_default(),
             format: options.format.clone().unwrap_or_default(),
         };
-        let answer = self.call(format!("register a schema for {subject}"), Effect::Idempotent, |mut wire| {
-            wire.register_schema(request.clone())
-        });
-        let answer = answer.await?;
-        Ok(Registration { schema: RegisteredSchema::from_wire(answer.schema)?, created: answer.created })
+        let response =
+            self.call(format!("register a schema for {subject}"), Effect::Idempotent, |mut wire| {
+                wire.register_schema(request.clone())
+            });
+        let response = response.await?;
+        Ok(Registration { schema: RegisteredSchema::from_wire(response.schema)?, created: response.created })
     }
 
     /// Returns one schema.
@@ -150,15 +151,15 @@ impl Schemas {
     pub async fn get(&self, query: SchemaQuery) -> Result<FoundSchema> {
         let (mut request, what) = query.wire()?;
         request.caller = self.caller();
-        let answer = self.call(what, Effect::ReadOnly, |mut wire| wire.get_schema(request.clone()));
-        let answer = answer.await?;
-        let references = answer.references.into_iter().map(|used| {
+        let response = self.call(what, Effect::ReadOnly, |mut wire| wire.get_schema(request.clone()));
+        let response = response.await?;
+        let references = response.references.into_iter().map(|used| {
             Ok(ReferencedSchema { name: used.name, schema: RegisteredSchema::from_wire(used.schema)? })
         });
         Ok(FoundSchema {
-            schema: RegisteredSchema::from_wire(answer.schema)?,
+            schema: RegisteredSchema::from_wire(response.schema)?,
             references: references.collect::<Result<_>>()?,
-            max_id: request.with_max_id.then_some(answer.max_id),
+            max_id: request.with_max_id.then_some(response.max_id),
         })
     }
 
@@ -181,12 +182,12 @@ impl Schemas {
             version: version_or_zero(version)?,
             normalize,
         };
-        let answer = self.call(format!("check a schema for {subject}"), Effect::ReadOnly, |mut wire| {
+        let response = self.call(format!("check a schema for {subject}"), Effect::ReadOnly, |mut wire| {
             wire.check_schema(request.clone())
         });
-        let answer = answer.await?;
-        let level = Compatibility::from_wire(&answer.compatibility)?;
-        Ok(CompatibilityCheck { level, problems: answer.problems })
+        let response = response.await?;
+        let level = Compatibility::from_wire(&response.compatibility)?;
+        Ok(CompatibilityCheck { level, problems: response.problems })
     }
 
     /// Returns the selected versions with their schemas, in the order of context, subject and version. A long list
@@ -266,8 +267,9 @@ impl Schemas {
         let what = format!("delete schemas of {subject}");
         let request = v1::DeleteSchemasRequest { caller: self.caller(), subject, version, permanent };
         // A repetition would delete another "latest" version, or report that nothing is there.
-        let answer = self.call(what, Effect::NotIdempotent, |mut wire| wire.delete_schemas(request.clone()));
-        Ok(answer.await?.versions.into_iter().map(i32::unsigned_abs).collect())
+        let response =
+            self.call(what, Effect::NotIdempotent, |mut wire| wire.delete_schemas(request.clone()));
+        Ok(response.await?.versions.into_iter().map(i32::unsigned_abs).collect())
     }
 
     /// Returns the rows of all pages of a list.
@@ -326,8 +328,8 @@ impl Schemas {
         call: impl Fn(RegistryClient<Channel>) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let call = |channel| call(RegistryClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
-        let answer = self.client.inner.call_service_at(self.first.as_deref(), what, effect, call).await;
-        answer.map_err(|error| error.lacking("schema registry"))
+        let response = self.client.inner.call_service_at(self.first.as_deref(), what, effect, call).await;
+        response.map_err(|error| error.lacking("schema registry"))
     }
 }
 

@@ -75,13 +75,13 @@ impl SchemaQuery {
         self
     }
 
-    /// Sets whether the answer has all schemas that the selected one needs. Default: no.
+    /// Sets whether the response has all schemas that the selected one needs. Default: no.
     pub fn with_references(mut self, wanted: bool) -> Self {
         self.request.with_references = wanted;
         self
     }
 
-    /// Sets whether the answer has the largest id of the context. Default: no.
+    /// Sets whether the response has the largest id of the context. Default: no.
     pub fn with_max_id(mut self, wanted: bool) -> Self {
         self.request.with_max_id = wanted;
         self
@@ -215,6 +215,6 @@ pub struct RegisterOptions {
     pub version: Option<u32>,
     /// The guid that the schema has elsewhere. Needs [`Mode::Import`](super::Mode::Import).
     pub guid: Option<Uuid>,
-    /// Format of the text in the answer, as in [`SchemaQuery::format`].
+    /// Format of the text in the response, as in [`SchemaQuery::format`].
     pub format: Option<String>,
 }

@@ -218,8 +218,8 @@ impl Schemas {
                 name => format!("{what} of {name}"),
             };
             request.caller = self.caller();
-            let answer = self.call(what, effect, |mut wire| wire.scope(request.clone()));
-            let scope = answer.await?.scope;
+            let response = self.call(what, effect, |mut wire| wire.scope(request.clone()));
+            let scope = response.await?.scope;
             Scope::from_wire(
                 scope.ok_or_else(|| Error::protocol("the response of the registry has no scope"))?,
             )

@@ -20,8 +20,8 @@ struct Node {
     is_old: bool,
     /// The changes that have arrived.
     changes: Arc<Mutex<Vec<&'static str>>>,
-    /// The answer to requests for a schema, in place of a refusal.
-    answer: Arc<Mutex<Option<v1::GetSchemaResponse>>>,
+    /// The response to requests for a schema, in place of a refusal.
+    response: Arc<Mutex<Option<v1::GetSchemaResponse>>>,
 }
 
 fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
@@ -30,8 +30,8 @@ fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
 
 impl Registry for Node {
     async fn get_schema(&self, request: Request<v1::GetSchemaRequest>) -> Reply<v1::GetSchemaResponse> {
-        if let Some(answer) = self.answer.lock().clone() {
-            return Ok(Response::new(answer));
+        if let Some(response) = self.response.lock().clone() {
+            return Ok(Response::new(response));
         }
         let asker = request.into_inner().caller.map(|caller| caller.authorization).unwrap_or_default();
         Ok(Response::new(v1::GetSchemaResponse {
@@ -163,8 +163,8 @@ async fn a_serializer_keeps_its_schema_without_a_majority_but_not_after_a_refusa
     let error = refusal(v1::ErrorCode::ClusterNotReady, "no majority");
     let unavailable =
         Some(v1::GetSchemaResponse { error, registry_code: code::STORE_FAILED, ..Default::default() });
-    for (answer, id) in [(found(1), Some(1)), (unavailable, Some(1)), (found(2), Some(2)), (None, None)] {
-        *node.answer.lock() = answer;
+    for (response, id) in [(found(1), Some(1)), (unavailable, Some(1)), (found(2), Some(2)), (None, None)] {
+        *node.response.lock() = response;
         for _ in 0..2 {
             assert_eq!(serializer.serialize("t", &7).await.ok().map(|payload| payload[4]), id);
         }

@@ -31,7 +31,7 @@ macro_rules! spelled {
                 }
             }
 
-            /// Reads the name in an answer of a node.
+            /// Reads the name in a response of a node.
             pub(super) fn from_wire(name: &str) -> Result<Self> {
                 name.parse().map_err(|_| {
                     Error::protocol(format!("this client does not know the {} {name:?}; upgrade it", $what))
@@ -231,7 +231,7 @@ pub struct RegisteredSchema {
     pub deleted: bool,
     /// Time of the registration in milliseconds since the Unix epoch, if it is known.
     pub registered_at_ms: Option<i64>,
-    /// The schema. In the answer of [`Schemas::versions`](super::Schemas::versions) it has only its type.
+    /// The schema. In the response of [`Schemas::versions`](super::Schemas::versions) it has only its type.
     pub content: SchemaContent,
 }
 
@@ -251,7 +251,7 @@ impl RegisteredSchema {
     }
 }
 
-/// The answer to [`Schemas::get`](super::Schemas::get).
+/// The response to [`Schemas::get`](super::Schemas::get).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FoundSchema {
@@ -274,7 +274,7 @@ pub struct ReferencedSchema {
     pub schema: RegisteredSchema,
 }
 
-/// The answer to [`Schemas::register`](super::Schemas::register).
+/// The response to [`Schemas::register`](super::Schemas::register).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Registration {
@@ -284,7 +284,7 @@ pub struct Registration {
     pub created: bool,
 }
 
-/// The answer to [`Schemas::check`](super::Schemas::check).
+/// The response to [`Schemas::check`](super::Schemas::check).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CompatibilityCheck {

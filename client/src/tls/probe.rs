@@ -15,14 +15,14 @@ const API_VERSIONS: &[u8] = b"\0\0\0\x1a\0\x12\0\0strl\0\x10strandline-probe";
 
 /// Returns the reason why this address is of no use, if it is one of those listeners.
 pub(super) async fn ask(mut io: Box<dyn Io>) -> Option<String> {
-    let mut answer = [0; 8];
+    let mut response = [0; 8];
     let exchange = async {
         io.write_all(API_VERSIONS).await?;
         io.flush().await?;
-        io.read_exact(&mut answer).await
+        io.read_exact(&mut response).await
     };
     tokio::time::timeout(ANSWER_TIMEOUT, exchange).await.ok()?.ok()?;
-    let (what, port) = match &answer {
+    let (what, port) = match &response {
         [_, _, _, _, b's', b't', b'r', b'l'] => ("Kafka clients", 9092),
         b"HTTP/1.0" | b"HTTP/1.1" => ("HTTP", 8080),
         _ => return None,

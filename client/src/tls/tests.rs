@@ -203,14 +203,14 @@ fn a_key_or_certificate_that_cannot_be_used_is_named_with_its_cause() {
 }
 
 /// Answers every connection as a listener for Kafka clients or for HTTP does: not at all to the first bytes of HTTP/2.
-async fn other_listener(answer: &'static [u8]) -> Error {
+async fn other_listener(response: &'static [u8]) -> Error {
     let connector: Connector = Arc::new(move |_| {
         Box::pin(async move {
             let (near, mut far) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 let mut first = [0; 12];
                 if far.read_exact(&mut first).await.is_ok() && !first.starts_with(b"PRI") {
-                    let _ = far.write_all(answer).await;
+                    let _ = far.write_all(response).await;
                 }
             });
             Ok(Box::new(near) as Box<dyn Io>)

@@ -19,7 +19,7 @@ const METHOD: &str = "WHO ";
 const LISTENER_HEADER: &str = "strandline-listener";
 const OTHER_CLUSTER: &str = "other-cluster";
 
-/// The answer of a listener.
+/// The response of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Introduction {
@@ -35,7 +35,7 @@ pub enum Introduction {
 }
 
 impl Introduction {
-    /// Returns the answer as it is sent.
+    /// Returns the response as it is sent.
     pub fn encode(&self) -> String {
         let value = match self {
             Introduction::Listener { node, name } => format!("{node}/{name}"),
@@ -46,9 +46,9 @@ impl Introduction {
         )
     }
 
-    /// Reads an answer; `None` if the bytes are from another program.
-    pub fn decode(answer: &[u8]) -> Option<Self> {
-        let value = header(answer, LISTENER_HEADER)?;
+    /// Reads a response; `None` if the bytes are from another program.
+    pub fn decode(response: &[u8]) -> Option<Self> {
+        let value = header(response, LISTENER_HEADER)?;
         if value == OTHER_CLUSTER {
             return Some(Introduction::OtherCluster);
         }
@@ -72,7 +72,7 @@ pub fn asked_cluster(question: &[u8]) -> Option<&str> {
     header(question.strip_prefix(METHOD.as_bytes())?, CLUSTER_HEADER)
 }
 
-/// Whether a question or an answer has arrived whole.
+/// Whether a question or a response has arrived whole.
 pub fn is_complete(bytes: &[u8]) -> bool {
     bytes.windows(4).any(|end| end == b"\r\n\r\n")
 }

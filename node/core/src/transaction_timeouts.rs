@@ -43,7 +43,7 @@ struct Watched {
 /// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Check {
-    /// Commands to propose. Their answers are not needed: the image shows the effect.
+    /// Commands to propose. Their responses are not needed: the image shows the effect.
     pub aborts: Vec<Command>,
     /// Ages that are well above the stored ones, for [`Command::AgeTransactions`].
     pub ages: Vec<(ProducerId, TransactionNumber, u64)>,

@@ -105,9 +105,9 @@ impl Protocol<ConsumerGroup> for Chaos {
         if let Some(waiting) = self.clients[i].waiting.clone() {
             if self.orphaned.remove(&waiting.reply) {
                 self.clients[i].give_up();
-            } else if let Some(answer) = self.world.take(waiting.reply) {
+            } else if let Some(response) = self.world.take(waiting.reply) {
                 self.clients[i].waiting = None;
-                self.hear(i, answer, waiting.epoch);
+                self.hear(i, response, waiting.epoch);
             }
             return;
         }
@@ -216,18 +216,18 @@ impl Chaos {
         self.clients[i].full = false;
     }
 
-    fn hear(&mut self, i: usize, answer: HeartbeatResult, asked_at: i32) {
+    fn hear(&mut self, i: usize, response: HeartbeatResult, asked_at: i32) {
         let client = &mut self.clients[i];
-        match answer {
-            Ok(answer) if answer.epoch < JOIN_EPOCH => {
-                assert_eq!(answer.epoch, asked_at, "it leaves as it said");
+        match response {
+            Ok(response) if response.epoch < JOIN_EPOCH => {
+                assert_eq!(response.epoch, asked_at, "it leaves as it said");
             }
-            Ok(answer) => {
-                assert_eq!(*answer.member_id, *client.member_id());
-                assert!(answer.epoch >= asked_at, "a member's epoch does not go back");
-                client.epoch = answer.epoch;
-                if let Some(assignment) = answer.assignment {
-                    let answered = agreed_member(&answer.member_id, answer.epoch, &assignment);
+            Ok(response) => {
+                assert_eq!(*response.member_id, *client.member_id());
+                assert!(response.epoch >= asked_at, "a member's epoch does not go back");
+                client.epoch = response.epoch;
+                if let Some(assignment) = response.assignment {
+                    let answered = agreed_member(&response.member_id, response.epoch, &assignment);
                     assert!(self.record.contains(&answered), "the coordinator never agreed to {answered:?}");
                     client.pending = Some(assignment);
                 }
@@ -295,7 +295,7 @@ impl Chaos {
         loop {
             for _ in 0..20 {
                 for i in 0..self.clients.len() {
-                    // An answer, the reaction to it, and the next request.
+                    // A response, the reaction to it, and the next request.
                     for n in [2, 0, 2] {
                         self.act(i, n);
                         self.clients[i].at = 0;

@@ -76,8 +76,8 @@ impl World {
         assert_eq!(migration(&GROUP.into(), &group, twice, 0), None, "a partition has one owner");
         let members = [("c1".into(), had(&[0, 1])), ("c2".into(), had(&[2, 3]))].into();
         let command = migration(&GROUP.into(), &group, members, 0).unwrap();
-        let Response::Batch(answers) = world.apply(&command) else { panic!("a batch") };
-        assert!(!answers.iter().any(|answer| matches!(answer, Response::Rejected(_))), "{answers:?}");
+        let Response::Batch(responses) = world.apply(&command) else { panic!("a batch") };
+        assert!(!responses.iter().any(|response| matches!(response, Response::Rejected(_))), "{responses:?}");
         assert!(world.image.groups.get(GROUP).is_none());
         world.show(0);
         world.settle();
@@ -147,6 +147,6 @@ fn a_restarted_static_classic_member_gets_its_place_back() {
     let reply = ReplyId(1);
     let back = ClassicJoin { is_new: false, ..named("before") };
     let effects = world.coordinators[0].classic_join(back, reply, &world.image, now);
-    let fenced = Effect::Reply { id: reply, answer: Err(GroupError::FencedInstanceId) };
+    let fenced = Effect::Reply { id: reply, response: Err(GroupError::FencedInstanceId) };
     assert_eq!(effects, [fenced], "it must not replace its successor");
 }

@@ -25,9 +25,9 @@ fn a_heartbeat_without_changes_is_answered_at_once_without_a_proposal() {
     for member in ["m1", "m2"] {
         let epoch = world.epoch_of(member);
         let reply = world.beat(0, plain(member, epoch));
-        let answer = world.take(reply).expect("answered at once").unwrap();
-        assert_eq!((answer.epoch, answer.assignment), (epoch, None), "only what changed is told");
-        assert_eq!(answer.heartbeat_interval_ms, world.limits.heartbeat_interval_ms);
+        let response = world.take(reply).expect("answered at once").unwrap();
+        assert_eq!((response.epoch, response.assignment), (epoch, None), "only what changed is told");
+        assert_eq!(response.heartbeat_interval_ms, world.limits.heartbeat_interval_ms);
         let full = HeartbeatRequest { owned: Some(world.assigned(member)), epoch, ..join(member, &["a"]) };
         assert_eq!(
             world.exchange(full),
@@ -494,6 +494,6 @@ fn a_permanent_rejection_is_reported_to_the_member() {
     let reply = world.beat(0, join("m1", &["a"]));
     let state = world.coordinators.remove(0);
     for effect in state.unload() {
-        assert_eq!(effect, Effect::Reply { id: reply, answer: Err(GroupError::NotCoordinator) });
+        assert_eq!(effect, Effect::Reply { id: reply, response: Err(GroupError::NotCoordinator) });
     }
 }

@@ -49,7 +49,7 @@ impl Client {
     }
 }
 
-/// The sender of a request, to check its answer.
+/// The sender of a request, to check its response.
 struct Asked {
     member_id: Arc<str>,
     instance: Option<Arc<str>>,
@@ -59,9 +59,9 @@ struct Asked {
 #[derive(Default)]
 struct Record {
     asked: BTreeMap<ReplyId, Asked>,
-    /// (generation, partition) → instance or member, from the answers to members.
+    /// (generation, partition) → instance or member, from the responses to members.
     owners: BTreeMap<(i32, u8), Arc<str>>,
-    /// Number of answers in the world's log that have been checked.
+    /// Number of responses in the world's log that have been checked.
     checked: usize,
 }
 
@@ -94,14 +94,14 @@ impl Protocol<Group> for Chaos {
             State::Out => self.join(i, n),
             State::Joining(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Ok(Answer::Join(answer))) => self.sync(i, answer, n),
+                Some(Ok(Answer::Join(response))) => self.sync(i, response, n),
                 Some(Err(error)) => self.refused(i, error),
                 Some(other) => panic!("{other:?}"),
             },
             State::Syncing(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Ok(Answer::Sync(answer))) => {
-                    self.clients[i].state = State::Member { owned: answer.assignment.to_vec() }
+                Some(Ok(Answer::Sync(response))) => {
+                    self.clients[i].state = State::Member { owned: response.assignment.to_vec() }
                 }
                 Some(Err(error)) => self.refused(i, error),
                 Some(other) => panic!("{other:?}"),
@@ -129,29 +129,29 @@ impl Protocol<Group> for Chaos {
     }
 
     fn check(&mut self) {
-        while let Some((reply, answer)) = self.world.log.get(self.record.checked).cloned() {
+        while let Some((reply, response)) = self.world.log.get(self.record.checked).cloned() {
             self.record.checked += 1;
-            match answer {
+            match response {
                 Err(_) => {}
-                Ok(Answer::Join(answer)) => {
-                    let mut agreed = self.of_generation(answer.generation);
+                Ok(Answer::Join(response)) => {
+                    let mut agreed = self.of_generation(response.generation);
                     assert!(
-                        agreed.any(|g| g.members.contains_key(&answer.member_id)),
+                        agreed.any(|g| g.members.contains_key(&response.member_id)),
                         "{} was told generation {} without being agreed in it",
-                        answer.member_id,
-                        answer.generation
+                        response.member_id,
+                        response.generation
                     );
                 }
-                Ok(Answer::Sync(answer)) => {
+                Ok(Answer::Sync(response)) => {
                     let asked = &self.record.asked[&reply];
                     let told = |g: &Arc<Group>| {
                         let part = g.members.get(&asked.member_id);
-                        g.assigned && part.is_some_and(|m| m.assignment == answer.assignment)
+                        g.assigned && part.is_some_and(|m| m.assignment == response.assignment)
                     };
                     let agreed = self.of_generation(Generation(asked.generation)).any(told);
                     assert!(agreed, "{} was told an assignment that is not agreed", asked.member_id);
                     let who = asked.instance.clone().unwrap_or(asked.member_id.clone());
-                    for partition in answer.assignment.iter() {
+                    for partition in response.assignment.iter() {
                         let key = (asked.generation, *partition);
                         let owner = self.record.owners.entry(key).or_insert_with(|| who.clone());
                         assert_eq!(*owner, who, "one owner of {partition} in generation {}", key.0);
@@ -196,18 +196,18 @@ impl Chaos {
         self.clients[i].state = State::Joining(reply);
     }
 
-    fn sync(&mut self, i: usize, answer: JoinAnswer, n: usize) {
+    fn sync(&mut self, i: usize, response: JoinAnswer, n: usize) {
         let client = &mut self.clients[i];
-        client.member_id = answer.member_id.clone();
-        client.generation = answer.generation.get();
+        client.member_id = response.member_id.clone();
+        client.generation = response.generation.get();
         let mut assignments = Vec::new();
-        if answer.leader == answer.member_id && !answer.skip_assignment {
+        if response.leader == response.member_id && !response.skip_assignment {
             // Each assignment starts at another member, so that two are rarely equal.
-            let mut hands = vec![Vec::new(); answer.members.len()];
+            let mut hands = vec![Vec::new(); response.members.len()];
             for partition in 0..PARTITIONS {
-                hands[(usize::from(partition) + n) % answer.members.len()].push(partition);
+                hands[(usize::from(partition) + n) % response.members.len()].push(partition);
             }
-            let ids = answer.members.iter().map(|m| m.member_id.clone());
+            let ids = response.members.iter().map(|m| m.member_id.clone());
             assignments = ids.zip(hands.into_iter().map(Arc::from)).collect();
         }
         let at = client.at;
@@ -322,7 +322,7 @@ impl Chaos {
         for client in &mut self.clients {
             if let State::Joining(reply) | State::Syncing(reply) = client.state
                 && (client.sent_to == 1 || self.orphaned.contains(&reply))
-                && !self.world.answers.contains_key(&reply)
+                && !self.world.responses.contains_key(&reply)
             {
                 client.state = State::Out;
             }

@@ -51,7 +51,7 @@ fn a_group_forms_in_two_agreements_and_members_learn_only_agreed_state() {
     assert_eq!(w.summary(0), "Stable 1: m1 m2");
     assert_eq!(w.heartbeat(0, "m2", 1), Ok(()));
     assert_eq!(w.commit(Some(("m2", 1))), Response::Done);
-    // A repeated sync gets the same answer.
+    // A repeated sync gets the same response.
     let again = w.sync(0, "m1", 1, &[("m2", b"all")]);
     assert_eq!(w.synced(again), b"one");
     assert!(w.proposals.is_empty());
@@ -76,8 +76,8 @@ fn members_of_the_old_generation_commit_until_the_next_is_agreed_and_not_after()
     w.agree_one();
     assert_eq!(w.commit(Some(("m2", 1))), rejected(Rejection::IllegalGeneration { current: Generation(2) }));
     w.show(0);
-    let answers = [w.joined(j1), w.joined(j2), w.joined(j3)];
-    assert!(answers.iter().all(|a| a.generation == Generation(2) && &*a.leader == "m1"));
+    let responses = [w.joined(j1), w.joined(j2), w.joined(j3)];
+    assert!(responses.iter().all(|a| a.generation == Generation(2) && &*a.leader == "m1"));
     let now = w.now();
     let check = |w: &mut World, member: &str, generation| {
         w.coordinators[0].commit_check(&member.into(), None, Some(Generation(generation)), now)
@@ -85,7 +85,7 @@ fn members_of_the_old_generation_commit_until_the_next_is_agreed_and_not_after()
     assert_eq!(check(&mut w, "m1", 1), Err(GroupError::IllegalGeneration));
     assert_eq!(check(&mut w, "m1", 2), Err(GroupError::RebalanceInProgress));
     assert_eq!(check(&mut w, "m9", 2), Err(GroupError::UnknownMemberId));
-    w.assign(&answers);
+    w.assign(&responses);
     assert!(check(&mut w, "m1", 2).is_ok());
 }
 
@@ -93,8 +93,8 @@ fn members_of_the_old_generation_commit_until_the_next_is_agreed_and_not_after()
 fn only_a_leader_or_a_changed_member_that_joins_again_causes_a_rebalance() {
     let (mut w, _) = World::stable(2);
     let j2 = w.join(0, dynamic("m2"));
-    let answer = w.joined(j2);
-    assert_eq!((answer.generation, &*answer.leader, answer.members.len()), (Generation(1), "m1", 0));
+    let response = w.joined(j2);
+    assert_eq!((response.generation, &*response.leader, response.members.len()), (Generation(1), "m1", 0));
     assert_eq!(w.summary(0), "Stable 1: m1 m2");
     let s2 = w.sync(0, "m2", 1, &[]);
     assert_eq!(w.synced(s2), b"m2");
@@ -103,8 +103,8 @@ fn only_a_leader_or_a_changed_member_that_joins_again_causes_a_rebalance() {
     assert_eq!(w.summary(0), "PreparingRebalance 1: m1 m2");
     let j2 = w.join(0, dynamic("m2"));
     w.settle();
-    let answers = [w.joined(j1), w.joined(j2)];
-    w.assign(&answers);
+    let responses = [w.joined(j1), w.joined(j2)];
+    w.assign(&responses);
     let changed =
         JoinRequest { protocols: vec![("range".into(), subscription("other", b""))], ..dynamic("m2") };
     w.join(0, changed);
@@ -168,8 +168,8 @@ fn a_rebalance_goes_on_without_dynamic_members_that_do_not_join_in_time_but_keep
         let _ = w.heartbeat(0, "m3", 1);
     }
     w.settle();
-    let answer = w.joined(j1);
-    assert_eq!(answer.members.iter().map(|m| &*m.member_id).collect::<Vec<_>>(), ["m1", "m3"]);
+    let response = w.joined(j1);
+    assert_eq!(response.members.iter().map(|m| &*m.member_id).collect::<Vec<_>>(), ["m1", "m3"]);
     assert_eq!(w.heartbeat(0, "m2", 1), Err(GroupError::UnknownMemberId));
     assert_eq!(w.heartbeat(0, "m3", 1), Err(GroupError::IllegalGeneration), "it has to join again");
     // A static member that is absent for longer than its session is removed as well.
@@ -218,9 +218,9 @@ fn a_join_or_a_departure_while_the_generation_is_being_agreed_starts_the_next_on
     assert_eq!(w.summary(0), "PreparingRebalance 1: m1 m3");
     let j1 = w.join(0, dynamic("m1"));
     w.settle();
-    let answers = [w.joined(j1), w.joined(j3)];
-    assert_eq!(answers[0].generation, Generation(2));
-    w.assign(&answers);
+    let responses = [w.joined(j1), w.joined(j3)];
+    assert_eq!(responses[0].generation, Generation(2));
+    w.assign(&responses);
 }
 
 #[test]
@@ -242,8 +242,8 @@ fn the_last_member_to_leave_makes_an_empty_generation_in_which_anyone_may_commit
     assert_eq!(w.commit(Some(("m1", 1))), rejected(Rejection::UnknownMember));
     // The next members continue the numbering of generations.
     let m2 = w.introduce(0);
-    let answers = w.stabilize(vec![dynamic(&m2)]);
-    assert_eq!(answers[0].generation, Generation(3));
+    let responses = w.stabilize(vec![dynamic(&m2)]);
+    assert_eq!(responses[0].generation, Generation(3));
 }
 
 #[test]
@@ -288,13 +288,13 @@ fn the_members_vote_for_a_protocol_that_all_support() {
         ..dynamic(id)
     };
     let ids: Vec<_> = (0..3).map(|_| w.introduce(0)).collect();
-    let answers = w.stabilize(vec![
+    let responses = w.stabilize(vec![
         with(&ids[0], &["only-mine", "sticky", "range"]),
         with(&ids[1], &["range", "sticky"]),
         with(&ids[2], &["range", "sticky"]),
     ]);
-    assert_eq!(&*answers[0].protocol, "range");
-    assert_eq!(*answers[0].members[1].metadata, *subscription("t", b"range"));
+    assert_eq!(&*responses[0].protocol, "range");
+    assert_eq!(*responses[0].members[1].metadata, *subscription("t", b"range"));
     let stranger = JoinRequest { require_known_member_id: false, ..with("", &["only-mine"]) };
     let reply = w.join(0, stranger.clone());
     assert_eq!(w.refused(reply), GroupError::InconsistentGroupProtocol);
@@ -421,11 +421,11 @@ fn a_member_that_changes_its_subscription_during_agreement_waits_for_the_next_ge
     w.show(0);
     assert!(w.waits(second), "the first generation does not have its topics");
     w.settle();
-    let answer = w.joined(second);
-    assert_eq!(answer.generation, Generation(2));
-    assert_eq!(*answer.members[0].metadata, *subscription("other", b""));
+    let response = w.joined(second);
+    assert_eq!(response.generation, Generation(2));
+    assert_eq!(*response.members[0].metadata, *subscription("other", b""));
     // An unchanged join has no effect: the generation contains it.
-    w.assign(&[answer]);
+    w.assign(&[response]);
 }
 
 #[test]

@@ -59,9 +59,9 @@ fn an_agreed_generation_that_no_member_has_learnt_is_continued() {
     assert!(joins.iter().all(|j| w.waits(*j)));
     // The members do not know the generation yet: they are told to join, and then get exactly this one.
     assert_eq!(w.heartbeat(new, "m1", 1), Err(GroupError::IllegalGeneration));
-    let answers = ["m1", "m2", "m3"].map(|m| w.join(new, dynamic(m))).map(|j| w.joined(j));
-    assert!(answers.iter().all(|a| a.generation == Generation(2)));
-    assert_eq!(answers[0].members.len(), 3);
+    let responses = ["m1", "m2", "m3"].map(|m| w.join(new, dynamic(m))).map(|j| w.joined(j));
+    assert!(responses.iter().all(|a| a.generation == Generation(2)));
+    assert_eq!(responses[0].members.len(), 3);
     let leader = w.sync(new, "m1", 2, &[("m3", b"three")]);
     let third = w.sync(new, "m3", 2, &[]);
     w.settle();
@@ -112,8 +112,8 @@ fn of_two_coordinators_that_propose_the_same_generation_one_wins_and_the_other_h
         assert_eq!(w.refused(join), GroupError::NotCoordinator);
     }
     w.show(new);
-    let answer = w.joined(waiting);
-    assert_eq!((answer.generation, answer.members.len()), (Generation(2), 1));
+    let response = w.joined(waiting);
+    assert_eq!((response.generation, response.members.len()), (Generation(2), 1));
     assert_eq!(w.summary(0), "CompletingRebalance 2: m1");
 }
 
@@ -166,15 +166,15 @@ fn an_assignment_agreed_while_the_group_rebalances_already_changes_nothing() {
     assert_eq!(w.summary(0), "PreparingRebalance 2: m1 m3");
     let again = [w.join(0, dynamic("m1")), w.join(0, dynamic("m3"))];
     w.settle();
-    let answers = again.map(|j| w.joined(j));
-    assert_eq!(answers[0].generation, Generation(3));
-    w.assign(&answers);
+    let responses = again.map(|j| w.joined(j));
+    assert_eq!(responses[0].generation, Generation(3));
+    w.assign(&responses);
 }
 
 #[test]
 fn a_lost_proposal_is_sent_again_and_a_repeated_one_is_agreed_once() {
     let (mut w, joins) = proposed();
-    // The proposal was applied, but its answer was lost and the image is late.
+    // The proposal was applied, but its response was lost and the image is late.
     let lost = w.proposals.remove(0);
     w.apply(&lost.command);
     w.fail(0, lost.id, ProposalFailure::Unknown);

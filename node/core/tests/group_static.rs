@@ -30,8 +30,8 @@ fn a_restarted_member_keeps_its_assignment_without_a_rebalance_and_its_predecess
     );
     assert_eq!(heartbeat(&mut w, "m2", "b"), Ok(()));
     w.settle();
-    let answer = w.joined(reply);
-    assert_eq!((answer.generation, &*answer.member_id, &*answer.leader), (Generation(1), "m3", "m1"));
+    let response = w.joined(reply);
+    assert_eq!((response.generation, &*response.member_id, &*response.leader), (Generation(1), "m3", "m1"));
     assert_eq!(w.summary(0), "Stable 1: m1 m3");
     let sync = w.sync_as(0, "m3", Some("b"), 1, Vec::new());
     assert_eq!(w.synced(sync), b"m2", "the assignment of its predecessor");
@@ -66,15 +66,15 @@ fn a_restarted_leader_is_told_to_keep_the_assignment() {
     let mut w = two_static_members();
     let reply = w.join(0, JoinRequest { can_skip_assignment: true, ..static_member("a", "") });
     w.settle();
-    let answer = w.joined(reply);
-    assert!(answer.skip_assignment);
-    assert_eq!((&*answer.leader, &*answer.member_id, answer.members.len()), ("m3", "m3", 2));
+    let response = w.joined(reply);
+    assert!(response.skip_assignment);
+    assert_eq!((&*response.leader, &*response.member_id, response.members.len()), ("m3", "m3", 2));
     // An older client does not know that flag, so it is told that another member leads.
     let reply = w.join(0, static_member("a", ""));
     w.settle();
-    let answer = w.joined(reply);
-    assert!(!answer.skip_assignment);
-    assert_eq!((&*answer.leader, &*answer.member_id, answer.members.len()), ("m3", "m4", 0));
+    let response = w.joined(reply);
+    assert!(!response.skip_assignment);
+    assert_eq!((&*response.leader, &*response.member_id, response.members.len()), ("m3", "m4", 0));
     assert_eq!(w.agreed().unwrap().leader.as_deref(), Some("m4"));
 }
 
@@ -130,9 +130,9 @@ fn a_rebalance_that_starts_while_a_member_is_being_replaced_includes_the_new_one
     assert_eq!(heartbeat(&mut w, "m2", "b"), Err(GroupError::FencedInstanceId));
     let leader = w.join(0, static_member("a", "m1"));
     w.settle();
-    let answers = [w.joined(leader), w.joined(replaced), w.joined(joining)];
-    assert!(answers.iter().all(|a| a.generation == Generation(2)));
-    w.assign(&answers);
+    let responses = [w.joined(leader), w.joined(replaced), w.joined(joining)];
+    assert!(responses.iter().all(|a| a.generation == Generation(2)));
+    w.assign(&responses);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_repeated_replacement_is_not_taken_for_a_failure() {
     let mut w = two_static_members();
     let reply = w.join(0, static_member("b", ""));
     w.agree_one();
-    // The answer was lost and the image is late: the command is sent again, and rejected.
+    // The response was lost and the image is late: the command is sent again, and rejected.
     w.advance(500);
     let again = w.proposals.remove(0);
     let Response::Rejected(rejection) = w.apply(&again.command) else { panic!("the new id is a member") };

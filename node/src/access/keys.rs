@@ -20,7 +20,7 @@ const REFRESH: Duration = Duration::from_secs(600);
 const AT_MOST_EVERY: Duration = Duration::from_secs(10);
 /// Largest set of keys, in bytes.
 const MAX_BYTES: u64 = 1 << 20;
-/// Time for an answer of the identity provider.
+/// Time for a response of the identity provider.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]

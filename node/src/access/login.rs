@@ -4,10 +4,10 @@
 //!   of gRPC and HTTP send the password with each call, so successes are remembered until the user's
 //!   credentials change.
 //! * Logins that wait for a thread take turns by address. If too many wait, the address with most is refused.
-//! * A wrong password and an unknown user take the same time and have the same answer. Before it is refused,
+//! * A wrong password and an unknown user take the same time and have the same response. Before it is refused,
 //!   a login is compared with the newest metadata: the user may have been added at another node just now.
 //!   SCRAM needs the newest metadata from the start.
-//! * Each failure of an address delays the answer to it, and the next one longer. After too many in a second,
+//! * Each failure of an address delays the response to it, and the next one longer. After too many in a second,
 //!   its logins are not verified until the next one.
 //! * A super user without credentials in the metadata logs in with the password in
 //!   `super.user.password.file`, so that the first administrator can add the others.
@@ -39,12 +39,12 @@ const MAX_WAITING: usize = 512;
 const MAX_REMEMBERED: usize = 10_000;
 /// Longest password, in bytes.
 const MAX_PASSWORD_BYTES: usize = 4096;
-/// Delay of the answer to a first failure (Kafka's `connection.failed.authentication.delay.ms`), and the
+/// Delay of the response to a first failure (Kafka's `connection.failed.authentication.delay.ms`), and the
 /// longest one. Clients of the SDK wait 2 s for metadata, and must learn within that time that they were refused.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_millis(1500);
 /// Failures of an address in one second after which it must wait for the next second. A client that sends many
-/// logins at once is not slowed by late answers.
+/// logins at once is not slowed by late responses.
 const MAX_FAILURES_PER_SECOND: u32 = 50;
 /// Time after which the failures of an address are forgotten.
 const FORGIVE_MS: u64 = 60_000;
@@ -181,7 +181,7 @@ impl Logins {
         Bottleneck { limit: Limit::Logins, owner, affected: Affected::Node }
     }
 
-    /// Notes a failure, and returns the delay of its answer.
+    /// Notes a failure, and returns the delay of its response.
     fn failed(&self, host: &Arc<str>, now_ms: u64) -> Duration {
         let mut failures = self.failures.lock();
         if failures.len() >= MAX_HOSTS && !failures.contains_key(host) {
@@ -394,7 +394,7 @@ impl Access {
     /// Begins a SCRAM exchange for a user, who may not exist.
     pub async fn begin_scram(&self, mechanism: ScramMechanism, user: &str) -> Result<ScramLogin, LoginError> {
         // Always, and not only for users that seem to be unknown: otherwise a new password would not count at
-        // once, and the time of the answer would tell which users exist.
+        // once, and the time of the response would tell which users exist.
         let if_wrong = match self.read_newest().await {
             true => LoginError::Failed,
             false => not_newest(),

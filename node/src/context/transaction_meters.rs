@@ -19,7 +19,7 @@ const ENDS: [(TransactionOutcome, EndReason); 5] = [
 #[derive(Debug)]
 pub struct TransactionMeters {
     ended: [Counter; ENDS.len()],
-    /// Time from proposing the end of a transaction to the answer.
+    /// Time from proposing the end of a transaction to the response.
     pub end_took: Histogram,
     /// Markers that this node has written as a leader.
     pub markers: Counter,

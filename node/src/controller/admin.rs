@@ -482,8 +482,8 @@ impl Controller {
             let fence = Command::FenceBroker { id, epoch: broker.epoch };
             let both = Command::Batch(vec![fence, Command::UnregisterBroker { id }]);
             match self.context.metadata.propose(both, DEADLINE).await? {
-                Response::Batch(answers) => {
-                    if let Some(Response::Rejected(rejection)) = answers.into_iter().nth(1) {
+                Response::Batch(responses) => {
+                    if let Some(Response::Rejected(rejection)) = responses.into_iter().nth(1) {
                         return Err(ServeError::Rejected(rejection));
                     }
                     unregistered = true;

@@ -158,7 +158,7 @@ impl Controller {
     async fn force_any_election(&self, image: &Image, tp: TopicPartition) -> Result<(), ServeError> {
         let order = unclean_election_command(image, tp).ok_or(ServeError::UnknownPartition)?;
         match self.context.metadata.propose(order, DEADLINE).await? {
-            Response::Batch(answers) => match answers.into_iter().nth(1) {
+            Response::Batch(responses) => match responses.into_iter().nth(1) {
                 Some(Response::Rejected(rejection)) => Err(ServeError::Rejected(rejection)),
                 _ => {
                     self.wait_for_own_change().await;

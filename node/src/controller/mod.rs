@@ -379,12 +379,12 @@ impl Controller {
                     Ok(())
                 }
                 Effect::AskLogEnds { id, endpoint, partitions } => {
-                    let answer = log_ends::ask(context, id, &endpoint, &partitions).await;
-                    answer.map(|reports| this.push(Event::LogEnds { broker: id, reports }))
+                    let response = log_ends::ask(context, id, &endpoint, &partitions).await;
+                    response.map(|reports| this.push(Event::LogEnds { broker: id, reports }))
                 }
                 Effect::AskLogSizes { id, endpoint, partitions } => {
-                    let answer = log_ends::ask_sizes_of(context, id, &endpoint, &partitions).await;
-                    answer.map(|sizes| this.push(Event::LogSizes { broker: id, sizes }))
+                    let response = log_ends::ask_sizes_of(context, id, &endpoint, &partitions).await;
+                    response.map(|sizes| this.push(Event::LogSizes { broker: id, sizes }))
                 }
                 Effect::AddLearner { id, endpoint } | Effect::MoveMember { id, endpoint } => {
                     bounded(context.raft.add_learner(id.0, endpoint.to_string())).await

@@ -286,23 +286,24 @@ impl Controller {
     /// The first rejection. The other commands may have been applied.
     pub(super) async fn propose_all(&self, commands: Vec<Command>) -> Result<(), ServeError> {
         let is_single = commands.len() == 1;
-        let rejected = self.propose_in_batches(commands).await?.into_iter().find_map(|answer| match answer {
-            // One of several topics was deleted meanwhile.
-            Response::Rejected(Rejection::UnknownTopic) if !is_single => None,
-            Response::Rejected(rejection) => Some(rejection),
-            _ => None,
-        });
+        let rejected =
+            self.propose_in_batches(commands).await?.into_iter().find_map(|response| match response {
+                // One of several topics was deleted meanwhile.
+                Response::Rejected(Rejection::UnknownTopic) if !is_single => None,
+                Response::Rejected(rejection) => Some(rejection),
+                _ => None,
+            });
         rejected.map_or(Ok(()), |rejection| Err(ServeError::Rejected(rejection)))
     }
 
     /// Proposes the commands in as few entries as possible, waits until this node's image shows them, and returns the
     /// answer to each.
     async fn propose_in_batches(&self, commands: Vec<Command>) -> Result<Vec<Response>, ServeError> {
-        let mut answers = Vec::with_capacity(commands.len());
+        let mut responses = Vec::with_capacity(commands.len());
         for batch in commands.chunks(BATCH) {
-            answers.extend(self.propose_batch(batch.to_vec()).await?);
+            responses.extend(self.propose_batch(batch.to_vec()).await?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Proposes the commands in one entry, waits until this node's image shows them, and returns the response to each.
@@ -344,10 +345,10 @@ pub(super) fn pin(image: &Image, topic: TopicId, numbers: Range<i32>) -> Option<
 
 /// Counts the moves that were cancelled. A move may have ended since the commands were made, or its topic may have been
 /// deleted.
-fn count_cancelled(answers: Vec<Response>) -> Result<usize, ServeError> {
+fn count_cancelled(responses: Vec<Response>) -> Result<usize, ServeError> {
     let mut cancelled = 0;
-    for answer in answers {
-        match answer {
+    for response in responses {
+        match response {
             Response::Rejected(
                 Rejection::Invalid(_) | Rejection::UnknownTopic | Rejection::UnknownPartition,
             ) => {}

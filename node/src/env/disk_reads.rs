@@ -71,13 +71,13 @@ mod tests {
     async fn reads_that_wait_for_the_disk_block_neither_the_runtime_nor_each_other() {
         let host = ThreadHost::new(Arc::new(|_, _| {}));
         let reads = Arc::new(DiskReads::new(&host));
-        let (disk, answers) = mpsc::channel::<()>();
-        let answers = Arc::new(Mutex::new(answers));
+        let (disk, responses) = mpsc::channel::<()>();
+        let responses = Arc::new(Mutex::new(responses));
         let stuck: Vec<_> = (0..READERS - 1)
             .map(|_| {
                 let reads = reads.clone();
-                let answers = answers.clone();
-                tokio::spawn(async move { reads.run(move || answers.lock().recv().is_ok()).await })
+                let responses = responses.clone();
+                tokio::spawn(async move { reads.run(move || responses.lock().recv().is_ok()).await })
             })
             .collect();
         // This runtime has one thread: a read on it would stop the clock.

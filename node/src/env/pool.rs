@@ -123,15 +123,15 @@ impl<K: Ord + Clone + Send + 'static> Pool<K> {
         turn: FairPermit<K>,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let name = self.name;
         self.push(Box::new(move || {
             let _turn = turn;
-            if answer.is_closed() {
+            if response.is_closed() {
                 return;
             }
             match catch_unwind(AssertUnwindSafe(job)) {
-                Ok(done) => drop(answer.send(done)),
+                Ok(done) => drop(response.send(done)),
                 Err(_) => tracing::error!(thread = name, "a job panicked; its request fails"),
             }
         }));

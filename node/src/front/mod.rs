@@ -1,4 +1,4 @@
-//! Protocol fronts: each decodes its wire format, asks the broker, and encodes the answer. A front never
+//! Protocol fronts: each decodes its wire format, asks the broker, and encodes the response. A front never
 //! touches a log.
 
 pub mod fuzzing;

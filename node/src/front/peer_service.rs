@@ -308,7 +308,7 @@ impl Peer for PeerService {
 
     async fn link(&self, request: Request<LinkCall>) -> Result<Response<LinkReply>, Status> {
         Ok(Response::new(LinkReply {
-            answer: steer::nodes::answer(&self.links, request.into_inner()).await?,
+            response: steer::nodes::answer(&self.links, request.into_inner()).await?,
         }))
     }
 

@@ -231,10 +231,10 @@ impl Groups {
     ) {
         for effect in effects {
             match effect {
-                Effect::Reply { id, answer } => {
+                Effect::Reply { id, response } => {
                     // A waiting client may be gone.
                     if let Some(waiting) = state.waiting.remove(&id).and_then(&sender) {
-                        let _ = waiting.send(answer);
+                        let _ = waiting.send(response);
                     }
                 }
                 Effect::Propose { id, command } => self.propose(cell, state, id, command),

@@ -46,11 +46,11 @@ impl Groups {
             self.check_not_share_group(group).await?;
             self.migrate(group).await?;
         }
-        let answer = self.ask_consumer_group(group, request)?;
+        let response = self.ask_consumer_group(group, request)?;
         // The change may be committed, now or later: the member repeats its full heartbeat.
         let timed_out =
             || ServeError::ClusterNotReady("the change of the group is not committed yet".to_owned());
-        self.await_answer(group, answer, HEARTBEAT_WAIT, timed_out).await
+        self.await_answer(group, response, HEARTBEAT_WAIT, timed_out).await
     }
 
     fn ask_consumer_group(

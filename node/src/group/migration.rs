@@ -57,7 +57,7 @@ impl Groups {
             .ok_or(ServeError::Group(GroupError::OtherProtocol))?;
         let command = image.coordinated(self.context.id, &name, command);
         match self.context.metadata.propose(command, PROPOSE_DEADLINE).await? {
-            Response::Batch(answers) if !answers.iter().any(|a| matches!(a, Response::Rejected(_))) => {}
+            Response::Batch(responses) if !responses.iter().any(|a| matches!(a, Response::Rejected(_))) => {}
             _ => return Err(protocol_changing()), // The group has changed in the meantime.
         }
         tracing::info!(group, "the group switched to the consumer protocol and keeps its classic members");
@@ -137,15 +137,15 @@ impl Groups {
         })?;
         asked?;
         let timed_out = || ServeError::Group(GroupError::RebalanceInProgress);
-        let answer =
+        let response =
             self.await_answer(group, rx, HEARTBEAT_WAIT, timed_out).await.map_err(as_classic_error)?;
         Ok(Ok(JoinAnswer {
-            generation: Generation(answer.epoch),
+            generation: Generation(response.epoch),
             protocol_type: request.protocol_type,
             protocol,
             // The broker assigns the partitions, so no member leads.
             leader: "".into(),
-            member_id: answer.member_id,
+            member_id: response.member_id,
             members: Vec::new(),
             skip_assignment: false,
         }))

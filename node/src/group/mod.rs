@@ -321,13 +321,13 @@ impl Groups {
         };
         let wait =
             Duration::from_millis(u64::from(request.rebalance_timeout_ms.max(request.session_timeout_ms)));
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = self.wait_for(group, wait, true, |state, reply, now| state.join(request, reply, now)) => answer?,
+            response = self.wait_for(group, wait, true, |state, reply, now| state.join(request, reply, now)) => response?,
             never = self.report_long_rebalance(group) => match never {},
         };
-        match answer {
-            Answer::Join(answer) => Ok(answer),
+        match response {
+            Answer::Join(response) => Ok(response),
             Answer::Sync(_) => unreachable!("a join is answered as a join"),
         }
     }
@@ -396,10 +396,10 @@ impl Groups {
             return Ok(synced);
         }
         let wait = Duration::from_millis(u64::from(self.limits.classic.session_timeout_max_ms));
-        let answer =
+        let response =
             self.wait_for(group, wait, false, |state, reply, now| state.sync(request, reply, now)).await?;
-        match answer {
-            Answer::Sync(answer) => Ok(answer),
+        match response {
+            Answer::Sync(response) => Ok(response),
             Answer::Join(_) => unreachable!("a sync is answered as a sync"),
         }
     }
@@ -411,7 +411,7 @@ impl Groups {
         }
     }
 
-    /// Sends a classic request that a later event may answer, and waits for the answer or until the node
+    /// Sends a classic request that a later event may answer, and waits for the response or until the node
     /// stops.
     async fn wait_for(
         self: &Arc<Self>,
@@ -440,21 +440,21 @@ impl Groups {
         self.await_answer(group, rx, wait, || ServeError::Group(GroupError::RebalanceInProgress)).await
     }
 
-    /// Waits for the answer to a request. The result is `timed_out` if none comes within `wait` and [`GRACE`].
+    /// Waits for the response to a request. The result is `timed_out` if none comes within `wait` and [`GRACE`].
     async fn await_answer<A>(
         &self,
         group: &str,
-        answer: oneshot::Receiver<Result<A, GroupError>>,
+        response: oneshot::Receiver<Result<A, GroupError>>,
         wait: Duration,
         timed_out: fn() -> ServeError,
     ) -> Result<A, ServeError> {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = tokio::time::timeout(wait + GRACE, answer) => answer.map_err(|_| timed_out())?,
+            response = tokio::time::timeout(wait + GRACE, response) => response.map_err(|_| timed_out())?,
             // The member can ask the next coordinator, or this node after its restart.
             () = self.context.stopping.cancelled() => return Err(ServeError::ShuttingDown),
         };
-        answer.unwrap_or(Err(GroupError::NotCoordinator)).map_err(|error| self.refused(group, error))
+        response.unwrap_or(Err(GroupError::NotCoordinator)).map_err(|error| self.refused(group, error))
     }
 
     pub fn heartbeat(
@@ -559,7 +559,7 @@ fn coordinates(context: &Context, image: &Image, group: &str) -> bool {
     coordinator(context, image, group) == Some(context.id)
 }
 
-/// Informs the group that its answer is no longer awaited.
+/// Informs the group that its response is no longer awaited.
 struct Abandon {
     groups: Arc<Groups>,
     cell: Arc<Cell>,

@@ -48,7 +48,7 @@ pub struct ShareHeartbeat {
     pub topics: Option<BTreeSet<Arc<str>>>,
 }
 
-/// The answer to a member that stays in its group.
+/// The response to a member that stays in its group.
 #[derive(Debug)]
 pub struct Membership {
     pub epoch: GroupEpoch,

@@ -137,7 +137,7 @@ impl<'a> SpaceMeasurement<'a> {
 }
 
 /// Breaks the connections of a node whose threads wait for the disk. Its session has ended by then, and others lead;
-/// but clients would wait for answers until the process ends.
+/// but clients would wait for responses until the process ends.
 fn break_connections_when_stuck(context: &Context, disk: &Arc<dyn Disk>) {
     let pulse = context.disk.pulse.clone();
     let clock = disk.clone();

@@ -2,7 +2,7 @@
 //! was down, frozen or cut off. Raft no longer contacts such a process, so a node without a session asks the
 //! nodes that it knew.
 //!
-//! Invariant: an answer counts only if it comes from a view of the same cluster that is as new as the
+//! Invariant: a response counts only if it comes from a view of the same cluster that is as new as the
 //! question and at least as new as everything that this node has seen. So a node that is cut off, or that has
 //! just joined, does not take itself for removed because it asked a node that lags behind.
 //!
@@ -139,7 +139,7 @@ async fn ask(context: &Arc<Context>) -> Option<Dismissal> {
 }
 
 /// Addresses at which another node may answer. After a restart the image may be old or empty, and the Raft
-/// membership and the configuration may be outdated; the answers themselves show whether they are new enough.
+/// membership and the configuration may be outdated; the responses themselves show whether they are new enough.
 pub fn known_addresses(context: &Context, image: &Image) -> BTreeSet<String> {
     let brokers = image.brokers.values().map(|broker| (broker.id.0, broker.endpoints.peer.to_string()));
     let members = context.raft.voters().into_iter().chain(context.raft.learners());
@@ -150,7 +150,7 @@ pub fn known_addresses(context: &Context, image: &Image) -> BTreeSet<String> {
     all.filter(|(id, _)| *id != context.id.0).map(|(_, addr)| addr).collect()
 }
 
-/// Whether the answer comes from a view of the same cluster that is new enough.
+/// Whether the response comes from a view of the same cluster that is new enough.
 fn is_valid(reply: &ProbeReply, own: &NodeIdentity) -> bool {
     reply.cluster_id == own.cluster && reply.metadata_index >= own.index
 }

@@ -1,5 +1,5 @@
 //! The first bytes of a connection tell whether it uses TLS. A client that expects the opposite of what its
-//! listener speaks gets an answer that it understands.
+//! listener speaks gets a response that it understands.
 
 use std::time::Duration;
 use strandline_raft::io::BoxedIo;
@@ -13,8 +13,8 @@ const ALERT: &[u8] = &[21, 3, 1, 0, 2, 2, 10];
 const NO_TLS: &[u8] = b"This port does not use TLS.\r\n";
 const HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 54\r\nConnection: close\r\n\r\n\
     This port speaks HTTPS: use https:// in place of http:";
-/// Time in which a refused client may read the answer, and bytes of its request that are read meanwhile. A
-/// socket that is closed with unread bytes makes the client lose the answer.
+/// Time in which a refused client may read the response, and bytes of its request that are read meanwhile. A
+/// socket that is closed with unread bytes makes the client lose the response.
 const FAREWELL: Duration = Duration::from_secs(1);
 const FAREWELL_BYTES: u64 = 64 << 10;
 
@@ -30,7 +30,7 @@ pub enum Farewell {
 }
 
 impl Farewell {
-    /// Sends the answer and closes the connection.
+    /// Sends the response and closes the connection.
     pub async fn send(self, io: BoxedIo) {
         let text = match self {
             Farewell::NoTls => NO_TLS,

@@ -9,7 +9,7 @@ use strandline_wire::introduction::{self, Introduction, MAX_BYTES};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 
-/// Time for the question and its answer.
+/// Time for the question and its response.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Says which listener of which node a connection has reached.
@@ -36,12 +36,12 @@ impl Introducer {
                 return Ok(());
             };
             // Strangers, who do not know the cluster's id, learn nothing about the node.
-            let answer = if asked == own.to_string() {
+            let response = if asked == own.to_string() {
                 Introduction::Listener { node: self.node.0, name: self.listener.to_string() }
             } else {
                 Introduction::OtherCluster
             };
-            io.write_all(answer.encode().as_bytes()).await?;
+            io.write_all(response.encode().as_bytes()).await?;
             io.shutdown().await
         };
         // The other end may be gone, and nobody else needs to know.

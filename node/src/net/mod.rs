@@ -57,7 +57,7 @@ pub fn server() -> Server {
         .layer(tower::util::MapResponseLayer::new(without_date as Map))
 }
 
-/// Returns a [`server`] for clients. The answer to a ping may wait behind responses on a slow network, or for a process
+/// Returns a [`server`] for clients. The response to a ping may wait behind responses on a slow network, or for a process
 /// that is paused, so it may take as long as a connection may be `idle`.
 ///
 /// A stream that is not read still receives a whole window, which no budget counts. So the window shrinks with

@@ -93,11 +93,11 @@ impl Partition {
     fn propose(&self, command: Command) {
         let Some(partition) = self.this.upgrade() else { return };
         crate::env::spawn(async move {
-            let answer = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
+            let response = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
             let now_ms = partition.context.now_ms();
             partition.event(|state, deferred| {
                 let RoleState::Leader(leading) = &mut state.role else { return };
-                let effects = match &answer {
+                let effects = match &response {
                     Ok(Response::Partition(agreed)) => leading.core.alter_answer(Ok(agreed), now_ms),
                     Err(ServeError::Rejected(rejection)) => leading.core.alter_answer(Err(rejection), now_ms),
                     _ => Effects::default(),

@@ -230,7 +230,7 @@ impl Partition {
         if following.leader != leader {
             return NextFetch::None;
         }
-        let answer = FetchResponse {
+        let response = FetchResponse {
             number: data.number,
             leader_epoch: LeaderEpoch(data.leader_epoch),
             outcome: outcome(data),
@@ -240,16 +240,16 @@ impl Partition {
             Some((_, end)) => end,
             None => self.log.log_start(),
         };
-        if let Some(from) = core.diverges_at(&answer, own_end).map(|at| at.max(self.log.log_start()))
+        if let Some(from) = core.diverges_at(&response, own_end).map(|at| at.max(self.log.log_start()))
             && from < visible.min(self.log.log_end())
             // The leader keeps the records that a link cuts.
             && !state.link.pulls()
             && state.rewind.agreed().is_none()
         {
-            self.keep_tail(state, from, answer.leader_epoch, deferred);
+            self.keep_tail(state, from, response.leader_epoch, deferred);
             return NextFetch::None;
         }
-        match core.answer(&answer, self.log.log_start(), own_end) {
+        match core.answer(&response, self.log.log_start(), own_end) {
             Action::Ignore => NextFetch::None,
             Action::Retry => NextFetch::AfterShortPause,
             Action::OffsetsChanged(learned) => {

@@ -124,7 +124,7 @@ impl Partition {
 
     /// Returns the largest leader epoch that is at most `asked`, and its end offset (KIP-320). An epoch
     /// without records ends where it began. If all records of an epoch were deleted, only the start of the
-    /// next epoch is known; that is the answer, as in Kafka, because a client that has read the epoch ended
+    /// next epoch is known; that is the response, as in Kafka, because a client that has read the epoch ended
     /// there.
     pub fn end_of_epoch(
         &self,

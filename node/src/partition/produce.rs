@@ -40,8 +40,8 @@ pub type ProduceResult = Result<Produced, ServeError>;
 
 /// A batch that is in the log, and may not be durable yet.
 pub(super) struct Appended {
-    pub answer: Produced,
-    /// The log end offset that must be durable before the answer is sent.
+    pub response: Produced,
+    /// The log end offset that must be durable before the response is sent.
     pub end: Offset,
 }
 
@@ -213,14 +213,14 @@ impl Partition {
             Err(error) => return Err(self.append_error(error)),
         };
         let end = outcome.last_offset.plus(1);
-        // If `dedup.key` has skipped every record, the answer only waits until the first copies are durable.
+        // If `dedup.key` has skipped every record, the response only waits until the first copies are durable.
         if outcome.written {
             let records = (end.0 - outcome.base_offset.0) as u64;
             let new_records = records.saturating_sub(outcome.repeats.len() as u64);
             self.meters.produced.add(new_records, offer.batch_bytes);
             self.log_grew(state, end, deferred);
         }
-        Ok(Appended { answer: produced(outcome, target.log_start), end })
+        Ok(Appended { response: produced(outcome, target.log_start), end })
     }
 
     /// Checks that the log has room for a new producer, and that its batch overtakes no earlier one.
@@ -279,13 +279,13 @@ impl State {
         completion: Completion,
         deferred: &mut DeferredActions,
     ) {
-        let Appended { answer, end } = appended;
+        let Appended { response, end } = appended;
         if let RoleState::Leader(leading) = &mut self.role
             && !leading.core.is_acknowledged(acks, end)
         {
-            leading.wait(acks, Waiting::new(end, answer, deadline_ms, completion));
+            leading.wait(acks, Waiting::new(end, response, deadline_ms, completion));
         } else {
-            deferred.done.push((completion, Ok(answer)));
+            deferred.done.push((completion, Ok(response)));
         }
     }
 }
@@ -313,16 +313,16 @@ impl FirstCopy {
         self.last_offset
     }
 
-    /// The answer waits until the first copy is durable, like the answer to the first request.
+    /// The response waits until the first copy is durable, like the response to the first request.
     fn answer_again(self, log_start: Offset) -> Appended {
-        let answer = Produced {
+        let response = Produced {
             base_offset: self.base_offset,
             log_append_time_ms: self.log_append_time,
             log_start,
             duplicate: true,
             repeats: Vec::new(),
         };
-        Appended { answer, end: self.last_offset.plus(1) }
+        Appended { response, end: self.last_offset.plus(1) }
     }
 }
 

@@ -47,13 +47,13 @@ impl Partition {
         if appended.written {
             self.log_grew(state, end, deferred);
         }
-        let answer = Produced {
+        let response = Produced {
             base_offset: appended.base_offset,
             log_append_time_ms: None,
             log_start,
             duplicate: !appended.written,
             repeats: Vec::new(),
         };
-        Ok(Appended { answer, end })
+        Ok(Appended { response, end })
     }
 }

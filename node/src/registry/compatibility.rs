@@ -7,7 +7,7 @@ use super::{Job, stored};
 use strandline_metadata::registry::Subject;
 use strandline_schema::Schema;
 
-/// Most problems in an answer.
+/// Most problems in a response.
 const MAX_PROBLEMS: usize = 50;
 
 /// A level of compatibility.

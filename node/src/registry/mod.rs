@@ -9,7 +9,7 @@
 //! * `pending`: the memory of requests, by client
 //! * `rights`, `error`
 //!
-//! Invariant: an answer comes from an image that has every change acknowledged before the request began. The
+//! Invariant: a response comes from an image that has every change acknowledged before the request began. The
 //! exceptions are reads that can only miss a permanent deletion; `read` describes them.
 //!
 //! Clients take turns for the threads that parse and compare.
@@ -292,7 +292,7 @@ fn rehearse(image: &Image, command: &Command) -> Result<Image, RegistryError> {
     }
 }
 
-/// The error for an answer of `apply` that does not belong to the command.
+/// The error for a response of `apply` that does not belong to the command.
 fn unexpected(response: &Response) -> RegistryError {
     ServeError::ProposalUnknown(format!("unexpected response {response:?}")).into()
 }

@@ -76,7 +76,7 @@ impl Entry {
     }
 }
 
-/// The answer to a [`ReadRequest`].
+/// The response to a [`ReadRequest`].
 #[derive(Debug)]
 pub struct Found {
     pub entry: Entry,

@@ -41,11 +41,11 @@ pub struct Registration {
     pub version: i32,
     /// Given by an import.
     pub guid: Option<String>,
-    /// Format of the text in the answer.
+    /// Format of the text in the response.
     pub format: String,
 }
 
-/// The answer to a check.
+/// The response to a check.
 #[derive(Debug)]
 pub struct Verdict {
     /// Empty if the schema is compatible.
@@ -56,7 +56,7 @@ pub struct Verdict {
 enum Plan {
     /// The subject has the schema in this version.
     Present(u32),
-    /// With the text for the answer, so that nothing can fail once the command is committed.
+    /// With the text for the response, so that nothing can fail once the command is committed.
     Propose(Box<Command>, Arc<StoredSchema>, String),
 }
 

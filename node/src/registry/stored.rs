@@ -20,7 +20,7 @@ pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
 pub const MAX_REFERENCES: usize = 1000;
 /// Longest chain of references.
 const MAX_REFERENCE_DEPTH: usize = 100;
-/// Most bytes of all schemas that one needs. An answer with them stays below gRPC's usual limit of 4 MiB.
+/// Most bytes of all schemas that one needs. A response with them stays below gRPC's usual limit of 4 MiB.
 const MAX_REFERENCED_BYTES: usize = 2 << 20;
 /// Most bytes of text behind the cached schemas. Parsed, they take about twenty times as much.
 const CACHE_BYTES: usize = 4 << 20;

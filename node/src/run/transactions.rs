@@ -60,16 +60,16 @@ async fn store(context: Arc<Context>, command: Command) {
 async fn abort(context: Arc<Context>, aborts: Vec<Command>) {
     let began = Instant::now();
     let deadline = Duration::from_millis(ABORT_AGAIN_MS);
-    let answers = match context.metadata.propose(Command::Batch(aborts.clone()), deadline).await {
-        Ok(Response::Batch(answers)) => answers,
+    let responses = match context.metadata.propose(Command::Batch(aborts.clone()), deadline).await {
+        Ok(Response::Batch(responses)) => responses,
         other => {
             return tracing::debug!(?other, "cannot abort transactions after their timeouts; trying again");
         }
     };
     // The others have ended meanwhile.
     let mut ids = Vec::new();
-    for (command, answer) in aborts.iter().zip(answers) {
-        if let (Command::AbortTransaction { id, .. }, Response::Transaction(reply)) = (command, answer) {
+    for (command, response) in aborts.iter().zip(responses) {
+        if let (Command::AbortTransaction { id, .. }, Response::Transaction(reply)) = (command, response) {
             context.meters.transactions.count(&reply, began.elapsed());
             ids.push(id);
         }

@@ -118,7 +118,7 @@ impl<'a> FetchWait<'a> {
     }
 }
 
-/// The answer to a question for an offset.
+/// The response to a question for an offset.
 pub struct ListedOffset {
     /// `None` if there is no record at or after the timestamp.
     pub offset: Option<Offset>,

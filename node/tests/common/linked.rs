@@ -117,7 +117,7 @@ impl Side {
         eventually(async || self.try_produce(topic, partition, &batch).await).await
     }
 
-    /// Fetches committed records from the partition's leader. The answer may have any error but that of a missing leader.
+    /// Fetches committed records from the partition's leader. The response may have any error but that of a missing leader.
     pub async fn fetch(&self, topic: &str, partition: i32, offset: i64) -> PartitionData {
         let request = fetch(topic, partition, offset).with_isolation_level(1);
         eventually(async || {

@@ -38,8 +38,8 @@ fn framed(request: &[u8]) -> Vec<u8> {
 async fn introduce(address: &str) -> std::io::Result<()> {
     let mut connection = net::connect(address)?;
     connection.write_all(&framed(&HELLO)).await?;
-    let mut answer = vec![0; connection.read_u32().await? as usize];
-    connection.read_exact(&mut answer).await?;
+    let mut response = vec![0; connection.read_u32().await? as usize];
+    connection.read_exact(&mut response).await?;
     Ok(())
 }
 
@@ -84,9 +84,9 @@ pub fn connection(data: &[u8]) {
         // The node may have closed the connection after the first request.
         let _ = connection.write_all(&sent).await;
         let _ = connection.shutdown().await;
-        let mut answers = vec![0; 1 << 16];
+        let mut responses = vec![0; 1 << 16];
         while let Ok(1..) =
-            timeout(DEADLINE, connection.read(&mut answers)).await.expect("neither answered nor closed")
+            timeout(DEADLINE, connection.read(&mut responses)).await.expect("neither answered nor closed")
         {
         }
         let introduced = timeout(DEADLINE, introduce(&address)).await;

@@ -101,7 +101,7 @@ impl Side {
         self.list_offset(topic, partition, LOG_END).await.0
     }
 
-    /// The answer to ListOffsets for a time, or for a constant such as [`LOG_START`].
+    /// The response to ListOffsets for a time, or for a constant such as [`LOG_START`].
     pub async fn offset(&self, topic: &str, partition: i32, timestamp: i64) -> i64 {
         self.list_offset(topic, partition, timestamp).await.1
     }

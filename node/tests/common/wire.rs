@@ -77,7 +77,7 @@ impl Wire {
         frame::decode::<Q>(version, self.frame().await.expect("an answer")).unwrap()
     }
 
-    /// Returns `None` if the connection ends without an answer.
+    /// Returns `None` if the connection ends without a response.
     pub async fn try_ask<Q: Request>(&mut self, version: i16, request: &Q) -> Option<Q::Response> {
         let sent = self.send(version, request).await;
         let (correlation, response) = frame::decode::<Q>(version, self.frame().await?).unwrap();
@@ -101,8 +101,8 @@ impl Wire {
     ) -> PartitionProduceResponse {
         let until = Instant::now() + DEADLINE;
         loop {
-            let answer = self.ask(version, request).await;
-            let partition = answer.responses[0].partition_responses[0].clone();
+            let response = self.ask(version, request).await;
+            let partition = response.responses[0].partition_responses[0].clone();
             // Not the leader, or too few replicas: the topic is new.
             if !matches!(partition.error_code, 3 | 5 | 6 | 19) {
                 return partition;

@@ -15,14 +15,14 @@ use strandline_wire::v1::*;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// Calls a method of the service, and returns its answer or the registry's code.
+/// Calls a method of the service, and returns its response or the registry's code.
 macro_rules! call {
     ($client:expr, $method:ident, $request:expr) => {{
         let mut request = $request;
         request.caller = $client.behind.clone();
-        let answer = RegistryClient::new($client.channel.clone()).$method($client.request(request)).await;
-        let answer = answer.unwrap().into_inner();
-        if answer.error.is_some() { Err(answer.registry_code) } else { Ok(answer) }
+        let response = RegistryClient::new($client.channel.clone()).$method($client.request(request)).await;
+        let response = response.unwrap().into_inner();
+        if response.error.is_some() { Err(response.registry_code) } else { Ok(response) }
     }};
 }
 
@@ -129,7 +129,7 @@ impl Client {
         let subject = subject.to_owned();
         let content = Some(content);
         let request = CheckSchemaRequest { subject, content, version, ..Default::default() };
-        call!(self, check_schema, request).map(|answer| answer.problems.is_empty())
+        call!(self, check_schema, request).map(|response| response.problems.is_empty())
     }
 
     /// All rows of a list, as names or as `subject/version`, from pages of `request.limit` rows.
@@ -154,11 +154,11 @@ impl Client {
 
     async fn delete(&self, subject: &str, version: i32, permanent: bool) -> Result<Vec<i32>, u32> {
         let request = DeleteSchemasRequest { subject: subject.to_owned(), version, permanent, caller: None };
-        call!(self, delete_schemas, request).map(|answer| answer.versions)
+        call!(self, delete_schemas, request).map(|response| response.versions)
     }
 
     async fn scope_with(&self, request: RegistryScopeRequest) -> Result<RegistryScope, u32> {
-        call!(self, scope, request).map(|answer| answer.scope.unwrap())
+        call!(self, scope, request).map(|response| response.scope.unwrap())
     }
 
     async fn scope(&self, name: &str, change: Option<Change>) -> Result<RegistryScope, u32> {

@@ -106,9 +106,9 @@ fn a_schema_is_found_in_any_spelling_and_with_its_references_written_out() {
             ..Default::default()
         };
         for created in [true, false] {
-            let answer = client.register_with(formatted.clone()).await.unwrap();
-            let text = answer.schema.unwrap().content.unwrap().text;
-            assert_eq!((answer.created, text.contains(r#""name":"a""#)), (created, true), "{text}");
+            let response = client.register_with(formatted.clone()).await.unwrap();
+            let text = response.schema.unwrap().content.unwrap().text;
+            assert_eq!((response.created, text.contains(r#""name":"a""#)), (created, true), "{text}");
         }
 
         let attributes = |order: &str| text(&format!(r#"{{"type":"string",{order}}}"#));

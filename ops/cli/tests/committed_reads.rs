@@ -229,8 +229,8 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     assert_eq!(cli.ok(&["consume", "t", "--group", "g", "--max-messages", "2"]), "open\nplain\n");
 }
 
-fn values(answer: &Value) -> Vec<&str> {
-    answer["events"].as_array().unwrap().iter().map(|event| event["value"].as_str().unwrap()).collect()
+fn values(response: &Value) -> Vec<&str> {
+    response["events"].as_array().unwrap().iter().map(|event| event["value"].as_str().unwrap()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 /// Sends a record until a leader has been found, as a client would.
 fn written(address: &str, topic: &str, body: &str) -> Value {
-    let mut answer = Value::Null;
+    let mut response = Value::Null;
     wait_for("an answer to a record", || {
         let got = post(address, &format!("/v1/topics/{topic}/records"), body);
-        answer = serde_json::from_str(&got.body).unwrap_or(Value::Null);
+        response = serde_json::from_str(&got.body).unwrap_or(Value::Null);
         got.status == 200
     });
-    answer
+    response
 }
 
 #[test]

@@ -92,8 +92,8 @@ fn events_that_differ_count_and_repeated_ones_do_not() {
     let single = Single::start(&[]);
     let gateway = Gateway::start(&single.cli.bootstrap);
     let send = |headers: &[&str], body: &str| {
-        let answer = request(&gateway.address, "POST", "/api/events", headers, body).expect(200);
-        (answer["processed"].clone(), answer["duplicates"].clone(), answer)
+        let response = request(&gateway.address, "POST", "/api/events", headers, body).expect(200);
+        (response["processed"].clone(), response["duplicates"].clone(), response)
     };
     let orders = "order_id;client;type;amount;date\n1001;X;buy;20;2024-06-01\n1002;X;buy;20;2024-06-01\n";
     for duplicates in [0, 2] {
@@ -101,7 +101,7 @@ fn events_that_differ_count_and_repeated_ones_do_not() {
         assert_eq!((&found.0, &found.1), (&json!(2), &json!(duplicates)), "{}", found.2);
     }
     assert_eq!(totals(&gateway, "X"), (json!(2), json!(40)));
-    // Without numbers they are one event, which the answer points out.
+    // Without numbers they are one event, which the response points out.
     let found = send(&[], "place;client;type;amount;date\n1;Y;buy;20;2024-06-01\n2;Y;buy;20;2024-06-01\n");
     assert_eq!(found.1, 1);
     assert!(found.2["hint"].as_str().is_some_and(|hint| hint.contains("id_fields")), "{}", found.2);

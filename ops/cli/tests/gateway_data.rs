@@ -64,9 +64,9 @@ fn bytes_after_a_body_do_not_delay_the_answer(one: &str) {
     stream
         .write_all(b"POST /produce HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n{\"value\":1}\r\n")
         .unwrap();
-    let mut answer = [0; 15];
-    stream.read_exact(&mut answer).expect("an answer while the connection is open");
-    assert_eq!(&answer, b"HTTP/1.1 200 OK");
+    let mut response = [0; 15];
+    stream.read_exact(&mut response).expect("an answer while the connection is open");
+    assert_eq!(&response, b"HTTP/1.1 200 OK");
 }
 
 fn batches_are_answered_in_their_order(two: &str, three: &str) {
@@ -105,9 +105,9 @@ fn topics_and_offsets(three: &str, one: &str) {
 }
 
 fn errors_are_problem_documents(one: &str) {
-    let problem = |answer: Answer, status: u16, kind: &str| -> Value {
-        assert_eq!(answer.header("content-type"), Some("application/problem+json"), "{answer:?}");
-        let document = answer.expect(status);
+    let problem = |response: Answer, status: u16, kind: &str| -> Value {
+        assert_eq!(response.header("content-type"), Some("application/problem+json"), "{response:?}");
+        let document = response.expect(status);
         assert_eq!(document["type"], format!("/docs#{kind}"), "{document}");
         assert_eq!(document["status"], status);
         document
@@ -178,7 +178,7 @@ fn a_retry_returns_the_first_answer(one: &str) {
         let retries: Vec<_> = (0..8).map(|_| scope.spawn(|| keyed(r#"{"value":1}"#).expect(200))).collect();
         retries.into_iter().map(|retry| retry.join().unwrap()).collect()
     });
-    assert!(racing.iter().all(|answer| *answer == first), "{racing:?}");
+    assert!(racing.iter().all(|response| *response == first), "{racing:?}");
     assert_eq!(keyed(r#"{"value":2}"#).expect(422)["type"], "/docs#idempotency-key-reused");
     assert_eq!(get(one, "/consume?topic=once").expect(200)["nextOffset"], 1);
     // A refused request does not use up its key.
@@ -276,13 +276,13 @@ fn excess_requests_get_429_before_their_body_is_read() {
         let client = format!("x-client: {client}");
         request(&gateway.address, "POST", "/produce", &[&client], r#"{"value":1}"#)
     };
-    let answers: Vec<Answer> = (0..4).map(|_| come("a")).collect();
-    let statuses: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
+    let responses: Vec<Answer> = (0..4).map(|_| come("a")).collect();
+    let statuses: Vec<u16> = responses.iter().map(|response| response.status).collect();
     assert_eq!(statuses[0], 200);
-    let refused: Vec<&Answer> = answers.iter().filter(|answer| answer.status == 429).collect();
-    for answer in &refused {
-        assert!(answer.header("retry-after").is_some_and(|wait| wait.parse::<u64>().is_ok_and(|s| s >= 1)));
-        assert_eq!(answer.json()["may_have_happened"], false);
+    let refused: Vec<&Answer> = responses.iter().filter(|response| response.status == 429).collect();
+    for response in &refused {
+        assert!(response.header("retry-after").is_some_and(|wait| wait.parse::<u64>().is_ok_and(|s| s >= 1)));
+        assert_eq!(response.json()["may_have_happened"], false);
     }
     come("b").expect(200);
     // Refused requests have written nothing.
@@ -315,11 +315,11 @@ fn excess_requests_get_429_before_their_body_is_read() {
         slow
     };
     let mut slow = begin();
-    let mut answer = None;
+    let mut response = None;
     wait_for("the slow body to take its bytes", || {
         let found = post(&address, "/produce", &body);
         let refused = found.status == 429;
-        answer = Some(found);
+        response = Some(found);
         // If the other request came first, the slow one was refused.
         if !refused && slow.peek(&mut [0]).is_ok() {
             slow = begin();
@@ -327,7 +327,7 @@ fn excess_requests_get_429_before_their_body_is_read() {
         refused
     });
     slow.set_read_timeout(Some(common::GUARD)).unwrap();
-    assert_eq!(answer.unwrap().expect(429)["type"], "/docs#too-many-bytes-in-flight");
+    assert_eq!(response.unwrap().expect(429)["type"], "/docs#too-many-bytes-in-flight");
     assert_eq!(http::read_answer(&mut slow).unwrap().expect(408)["type"], "/docs#body-too-slow");
     let large = format!("content-length: {}", 1_u64 << 40);
     let refused = request(&address, "POST", "/produce", &[&large], "");

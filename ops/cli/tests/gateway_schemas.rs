@@ -37,7 +37,7 @@ impl Site {
         self.post("/v1/topics", &json!({"name": topic, "partitions": 1}).to_string()).expect(201);
     }
 
-    /// Returns the registry's answer, with id and guid.
+    /// Returns the registry's response, with id and guid.
     fn register(&self, subject: &str, kind: &str, text: &str) -> Value {
         let body = json!({"schemaType": kind, "schema": text}).to_string();
         self.post(&format!("/subjects/{subject}/versions"), &body).expect(200)
@@ -60,8 +60,8 @@ impl Site {
 
     /// Sends the decoded records of a topic to another one, as the text in which they came.
     fn assert_copy_is_equal(&self, topic: &str) {
-        let answer = self.read(topic, "decode=true").body;
-        let (_, events) = answer.split_once(r#""events":"#).expect("events");
+        let response = self.read(topic, "decode=true").body;
+        let (_, events) = response.split_once(r#""events":"#).expect("events");
         let (events, _) = events.rsplit_once(r#","nextOffset""#).expect("the next offset");
         let copy = format!("{topic}-copy");
         self.create(&copy);
@@ -70,8 +70,8 @@ impl Site {
     }
 }
 
-fn events(answer: &http::Answer) -> Vec<Value> {
-    answer.expect(200)["events"].as_array().expect("events").clone()
+fn events(response: &http::Answer) -> Vec<Value> {
+    response.expect(200)["events"].as_array().expect("events").clone()
 }
 
 /// The bytes of a value that was read without decoding.
@@ -132,20 +132,20 @@ fn each_type_keeps_its_values(site: &Site, order: &Value) {
     assert!(!plain.body.contains("Schema") && !plain.body.contains("Error"), "{plain:?}");
     assert_eq!(stored(&events(&plain)[2]), framed(shipping, &[2, 2, 10, 1, b'x']));
     let poll = site.join("orders");
-    let answers = [
+    let responses = [
         site.read("orders", "decode=true"),
         site.get("/consume?topic=orders&decode=true"),
         site.get(&format!("{poll}?decode=true&wait_ms=30000")),
     ];
-    for answer in answers {
+    for response in responses {
         for (value, _, used) in &values {
             let expected = format!(
                 r#""key":7,"keySchema":{{"id":{key}}},"value":{value},"valueSchema":{{"id":{used}}},"#
             );
-            assert!(answer.body.contains(&expected), "{expected} is not in {}", answer.body);
+            assert!(response.body.contains(&expected), "{expected} is not in {}", response.body);
         }
-        assert!(answer.body.contains(r#""key":"k","value":{"plain":1.50},"headers""#), "{answer:?}");
-        assert!(answer.body.contains(r#""key":null,"value":null,"headers""#), "{answer:?}");
+        assert!(response.body.contains(r#""key":"k","value":{"plain":1.50},"headers""#), "{response:?}");
+        assert!(response.body.contains(r#""key":null,"value":null,"headers""#), "{response:?}");
     }
     site.assert_copy_is_equal("orders");
 }
@@ -249,15 +249,15 @@ fn answers_and_requests_stay_small_when_records_grow(site: &Site) {
         let mut offsets = Vec::new();
         let mut next = json!(0);
         while offsets.len() < 100 {
-            let answer = match is_group {
+            let response = match is_group {
                 true => site.get(&format!("{poll}?decode=true&wait_ms=30000")),
                 false => site.read("wide", &format!("decode=true&offset={next}")),
             };
-            assert!(answer.body.len() < 3 << 20, "{} bytes", answer.body.len());
-            let read = events(&answer);
+            assert!(response.body.len() < 3 << 20, "{} bytes", response.body.len());
+            let read = events(&response);
             assert!(!read.is_empty() && read.iter().all(|event| event["value"]["n"] == 1));
             offsets.extend(read.iter().map(|event| event["offset"].as_i64().expect("an offset")));
-            next = answer.json()["nextOffset"].clone();
+            next = response.json()["nextOffset"].clone();
         }
         assert_eq!(offsets, (0..100).collect::<Vec<_>>());
     }

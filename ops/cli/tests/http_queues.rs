@@ -82,14 +82,14 @@ impl Worker {
 }
 
 #[track_caller]
-fn events(answer: Answer) -> Vec<Value> {
-    answer.expect(200)["events"].as_array().expect("events").clone()
+fn events(response: Answer) -> Vec<Value> {
+    response.expect(200)["events"].as_array().expect("events").clone()
 }
 
 #[track_caller]
-fn refused(answer: Answer, status: u16, kind: &str, says: &str) -> Value {
-    assert_says(&answer.body, &[says]);
-    let problem = answer.expect(status);
+fn refused(response: Answer, status: u16, kind: &str, says: &str) -> Value {
+    assert_says(&response.body, &[says]);
+    let problem = response.expect(status);
     assert_eq!(problem["type"], format!("/docs#{kind}"), "{problem}");
     problem
 }
@@ -114,14 +114,14 @@ fn each_outcome_takes_effect_through_any_gateway() {
     assert_eq!(jobs[1], expected);
     assert!(events(other.receive("wait_ms=100")).is_empty(), "all are locked");
 
-    let answer = other.acknowledge(json!([
+    let response = other.acknowledge(json!([
         { "receipt": jobs[0]["receipt"], "outcome": "accept" },
         { "receipt": jobs[1]["receipt"], "outcome": "release" },
         { "receipt": jobs[2]["receipt"], "outcome": "release", "delayMs": HOUR_MS },
         { "receipt": jobs[3]["receipt"], "outcome": "reject", "reason": "no such address" },
         { "receipt": jobs[4]["receipt"], "outcome": "renew" },
     ]));
-    assert_eq!(answer.expect(200), json!({ "acknowledged": 5 }));
+    assert_eq!(response.expect(200), json!({ "acknowledged": 5 }));
     worker.accept(&jobs[0]).expect(200);
     let again = &other.take(1, "")[0];
     assert_eq!([&again["offset"], &again["deliveryCount"]], [1, 2]);
@@ -186,8 +186,8 @@ fn a_malformed_request_is_explained_and_changes_nothing() {
     let job = &worker.take(1, "")[0];
     let receipt = job["receipt"].as_str().unwrap();
     for wrong in ["", "null", "é", &receipt[1..], &receipt[..receipt.len() - 4], &receipt.repeat(99)] {
-        let answer = worker.acknowledge(json!([{ "receipt": receipt }, { "receipt": wrong }]));
-        assert_eq!(refused(answer, 400, "invalid-receipt", "malformed")["index"], 1);
+        let response = worker.acknowledge(json!([{ "receipt": receipt }, { "receipt": wrong }]));
+        assert_eq!(refused(response, 400, "invalid-receipt", "malformed")["index"], 1);
     }
     for (acknowledgements, says) in [
         (json!([]), "1 to 1000"),
@@ -318,8 +318,8 @@ async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
     for (stranger, lacks) in
         [(user("t", &["--topic=mail"]), "group senders"), (user("g", &["--group=senders"]), "topic mail")]
     {
-        for answer in [stranger.receive(""), stranger.accept(job), stranger.get(QUEUE)] {
-            refused(answer, 403, "access-denied", lacks);
+        for response in [stranger.receive(""), stranger.accept(job), stranger.get(QUEUE)] {
+            refused(response, 403, "access-denied", lacks);
         }
         assert_eq!(stranger.get("/v1/queues").expect(200), json!({ "total": 0, "queues": [] }));
     }

@@ -1,4 +1,4 @@
-//! The questions of an incident get the same answer from the command line, over HTTP and in the metrics.
+//! The questions of an incident get the same response from the command line, over HTTP and in the metrics.
 
 use crate::common::{Dev, assert_says, http, wait_for};
 use serde_json::{Value, json};

@@ -11,14 +11,14 @@ use strandline_ingest::dead_letters::MAX_LETTERS;
 
 const PAGE: &str = include_str!("../../docs/develop/ingest.md");
 
-/// Returns the page's commands, each with the answer that is printed below it.
+/// Returns the page's commands, each with the response that is printed below it.
 fn examples() -> Vec<(String, Value)> {
     let blocks: Vec<&str> = PAGE.split("```").skip(1).step_by(2).collect();
     let pairs = blocks.windows(2).filter(|pair| pair[0].starts_with("sh\n"));
     pairs
         .map(|pair| {
-            let answer = pair[1].strip_prefix("json\n").expect("an answer follows each command");
-            (pair[0][3..].trim().to_owned(), serde_json::from_str(answer).expect("the page has JSON"))
+            let response = pair[1].strip_prefix("json\n").expect("an answer follows each command");
+            (pair[0][3..].trim().to_owned(), serde_json::from_str(response).expect("the page has JSON"))
         })
         .collect()
 }
@@ -63,14 +63,14 @@ fn contains(found: &Value, expected: &Value) -> bool {
 
 /// Answers a query. A gateway that is behind the archive refuses queries until it has caught up.
 fn query(address: &str, path: &str) -> Value {
-    let mut answer = http::get(address, path);
+    let mut response = http::get(address, path);
     wait_for("the store to be complete", || {
-        if answer.status == 503 {
-            answer = http::get(address, path);
+        if response.status == 503 {
+            response = http::get(address, path);
         }
-        answer.status != 503
+        response.status != 503
     });
-    answer.expect(200)
+    response.expect(200)
 }
 
 fn totals(address: &str) -> Value {
@@ -95,20 +95,20 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     let examples = examples();
     assert!(examples.len() >= 9, "{}", examples.len());
     for (command, expected) in examples {
-        let mut answer = run(&command, &dev);
+        let mut response = run(&command, &dev);
         // Retention and other gateways follow after a moment, so a query may be repeated.
         for _ in 0..1_200 {
-            if command.contains(" -d ") || contains(&answer.json(), &expected) {
+            if command.contains(" -d ") || contains(&response.json(), &expected) {
                 break;
             }
             std::thread::sleep(Duration::from_millis(100));
-            answer = run(&command, &dev);
+            response = run(&command, &dev);
         }
-        assert!([200, 202].contains(&answer.status), "{command}: {answer:?}");
+        assert!([200, 202].contains(&response.status), "{command}: {response:?}");
         assert!(
-            contains(&answer.json(), &expected),
+            contains(&response.json(), &expected),
             "{command}:\nexpected {expected}\nfound    {}",
-            answer.body
+            response.body
         );
     }
 
@@ -149,11 +149,11 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     // Files as spreadsheets save them, over HTTP and from the command line.
     let table = "\u{feff}Client ID;Metric;Amount;Timestamp\r\nfile;buy;1,200.50;2024-02-01\r\n\r\nfile;buy;1;2024-02-02\r\n";
     for duplicates in [0, 2] {
-        let answer = http::post(&dev.http(1), "/api/events", table).expect(200);
+        let response = http::post(&dev.http(1), "/api/events", table).expect(200);
         assert_eq!(
-            (&answer["processed"], &answer["duplicates"]),
+            (&response["processed"], &response["duplicates"]),
             (&json!(2), &json!(duplicates)),
-            "{answer}"
+            "{response}"
         );
     }
     dev.cli().produce_ok(
@@ -166,10 +166,10 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
         sums["aggregations"][0]["count"] == 6 && sums["aggregations"][0]["sum"] == 1209.5
     });
     // Events with little content are no duplicates of each other.
-    let answer =
+    let response =
         http::post(&dev.http(2), "/api/events", "{\"type\":\"signup\"}\n{\"type\":\"signup\"}").expect(200);
-    assert_eq!((&answer["processed"], &answer["duplicates"]), (&json!(2), &json!(0)), "{answer}");
-    assert_eq!(answer["results"][0]["event"]["clientId"], "unknown");
+    assert_eq!((&response["processed"], &response["duplicates"]), (&json!(2), &json!(0)), "{response}");
+    assert_eq!(response["results"][0]["event"]["clientId"], "unknown");
 
     // Deleted topics are created again, and the totals remain.
     let is_well = |node| {
@@ -181,8 +181,8 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     dev.ok(&["topic", "delete", "ingest.dlq"]);
     http::post(&dev.http(1), "/api/events?simulateFailure=true", &event(1));
     dev.ok(&["topic", "delete", "ingest.events"]);
-    let answer = http::post(&dev.http(2), "/api/events", &event(2));
-    assert!([200, 202].contains(&answer.status), "{answer:?}");
+    let response = http::post(&dev.http(2), "/api/events", &event(2));
+    assert!([200, 202].contains(&response.status), "{response:?}");
     for node in 1..=3 {
         wait_for("counting to continue in the new topics", || {
             totals(&dev.http(node))["count"] == counted + 1
@@ -215,8 +215,8 @@ fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
     let own =
         Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &format!("sqlite:{}", file.display())]);
     let send = |address: &str, number: u32| {
-        let answer = http::post(address, "/api/events", &event(number)).expect(200);
-        answer["results"][0].clone()
+        let response = http::post(address, "/api/events", &event(number)).expect(200);
+        response["results"][0].clone()
     };
     for number in 0..25 {
         let (one, other) = std::thread::scope(|scope| {
@@ -299,9 +299,9 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
         expected.extend(numbers.clone());
         let body = format!("[{}]", numbers.map(event).collect::<Vec<_>>().join(","));
         let address = &gateways[round as usize % gateways.len()].address;
-        let answer = http::post(address, "/api/events", &body);
-        assert!([200, 202].contains(&answer.status), "{answer:?}");
-        assert_eq!(answer.json()["failed"], 0, "{answer:?}");
+        let response = http::post(address, "/api/events", &body);
+        assert!([200, 202].contains(&response.status), "{response:?}");
+        assert_eq!(response.json()["failed"], 0, "{response:?}");
     }
     let sum: u64 = expected.iter().map(|number| u64::from(*number)).sum();
     for gateway in &gateways {
@@ -327,9 +327,9 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     runtime.block_on(server.run_in("events", "DROP SCHEMA strandline_ingest CASCADE"));
     for gateway in &gateways {
         wait_for("the past to be counted again", || {
-            let answer = http::get(&gateway.address, "/api/aggregations");
-            let is_whole = answer.status == 200;
-            assert!(!is_whole || answer.json()["aggregations"][0]["sum"] == sum, "{answer:?}");
+            let response = http::get(&gateway.address, "/api/aggregations");
+            let is_whole = response.status == 200;
+            assert!(!is_whole || response.json()["aggregations"][0]["sum"] == sum, "{response:?}");
             is_whole
         });
     }

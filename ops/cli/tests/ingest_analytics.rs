@@ -26,7 +26,7 @@ impl Stream {
         let mut connection = TcpStream::connect(address).expect("the gateway listens");
         connection.set_read_timeout(Some(LIMIT)).expect("a timeout");
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-        // The answer to HTTP/1.0 has no chunks.
+        // The response to HTTP/1.0 has no chunks.
         let request = format!("GET /api/events/stream?{query} HTTP/1.0\r\nhost: {address}\r\n{headers}\r\n");
         connection.write_all(request.as_bytes()).expect("the request is sent");
         let mut lines = BufReader::new(connection).lines();
@@ -88,8 +88,8 @@ fn events(numbers: impl IntoIterator<Item = u64>) -> String {
 }
 
 fn send(address: &str, query: &str, body: &str) {
-    let answer = http::post(address, &format!("/api/events{query}"), body);
-    assert!([200, 202].contains(&answer.status), "{answer:?}");
+    let response = http::post(address, &format!("/api/events{query}"), body);
+    assert!([200, 202].contains(&response.status), "{response:?}");
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -204,7 +204,7 @@ fn a_reader_changes_between_gateways_of_one_postgresql_and_both_stores_give_the_
         "interval=day",
         "interval=week&groupBy=clientId&top=2&topBy=sum&compare=previous&startDate=2024-04-01",
     ] {
-        let answer = |address: &str| http::get(address, &format!("/api/aggregations?{all}&{query}"));
+        let response = |address: &str| http::get(address, &format!("/api/aggregations?{all}&{query}"));
         let shared = answer(&addresses[1]).expect(200);
         wait_for("the private store to agree", || answer(&addresses[2]).json() == shared);
     }

@@ -23,12 +23,12 @@ pub fn naming(client: &str) -> Value {
 
 /// Sends an event until it is processed, and returns its client.
 fn client_at(gateway: &Gateway, number: u32) -> String {
-    let mut answer = Value::Null;
+    let mut response = Value::Null;
     wait_for("the result of an event", || {
-        answer = http::post(&gateway.address, "/api/events", &event(number)).json();
-        answer["processed"] == 1
+        response = http::post(&gateway.address, "/api/events", &event(number)).json();
+        response["processed"] == 1
     });
-    answer["results"][0]["event"]["clientId"].as_str().unwrap().to_owned()
+    response["results"][0]["event"]["clientId"].as_str().unwrap().to_owned()
 }
 
 fn state(gateway: &Gateway) -> Value {
@@ -43,8 +43,8 @@ fn wait_for_revision(gateway: &Gateway, revision: u64) {
 fn sums(gateway: &Gateway, count: u64) -> BTreeMap<String, u64> {
     let mut groups = Vec::new();
     wait_for(&format!("{count} events"), || {
-        let answer = http::get(&gateway.address, "/api/aggregations?groupBy=clientId").json();
-        groups = answer["aggregations"].as_array().cloned().unwrap_or_default();
+        let response = http::get(&gateway.address, "/api/aggregations?groupBy=clientId").json();
+        groups = response["aggregations"].as_array().cloned().unwrap_or_default();
         groups.iter().filter_map(|group| group["count"].as_u64()).sum::<u64>() == count
     });
     groups
@@ -89,14 +89,14 @@ fn a_change_reaches_every_gateway_and_each_record_keeps_its_revision() {
     assert!(!cli.ok(&["topic", "list"]).contains("ingest.rules"), "only a change creates the topic");
 
     // Of two concurrent changes, one wins.
-    let mut answers = std::thread::scope(|scope| {
+    let mut responses = std::thread::scope(|scope| {
         let racers = [(&one, "first"), (&two, "second")].map(|(gateway, comment)| {
             scope.spawn(move || change(gateway, json!({"base": 0, "text": text, "comment": comment})))
         });
         racers.map(|racer| racer.join().unwrap())
     });
-    answers.sort_by_key(|answer| answer.status);
-    assert_eq!([&answers[0].expect(200)["revision"], &answers[1].expect(409)["revision"]], [1, 1]);
+    responses.sort_by_key(|response| response.status);
+    assert_eq!([&responses[0].expect(200)["revision"], &responses[1].expect(409)["revision"]], [1, 1]);
     [&one, &two].into_iter().for_each(|gateway| wait_for_revision(gateway, 1));
     assert_eq!([client_at(&one, 4), client_at(&two, 4)], ["a", "a"]);
     cli.produce_ok(&["ingest.events"], &event(8));

@@ -18,9 +18,9 @@ client = "old-shop"
 fn send(gateway: &Gateway, event: &str) -> Value {
     let mut result = Value::Null;
     wait_for("the result of an event", || {
-        let answer = http::post(&gateway.address, "/api/events", event);
-        result = answer.json()["results"][0].take();
-        answer.status == 200
+        let response = http::post(&gateway.address, "/api/events", event);
+        result = response.json()["results"][0].take();
+        response.status == 200
     });
     result
 }

@@ -86,7 +86,7 @@ fn packed_files_and_the_formats_of_senders_are_read_by_every_route() {
 
 fn tables(dev: &Dev) {
     let address = &dev.http(1);
-    let ids = |answer: &Value| json!([answer["results"][0]["id"], answer["results"][1]["id"]]);
+    let ids = |response: &Value| json!([response["results"][0]["id"], response["results"][1]["id"]]);
     let clean = http::post(address, "/api/events", CSV).expect(200);
     let book = workbook(&["Sales"]);
     let several = workbook(&["Notes", "Sales"]);
@@ -94,8 +94,8 @@ fn tables(dev: &Dev) {
     for (path, body) in
         [("/api/events", &book), ("/api/events", &packed), ("/api/events?sheet=Sales", &several)]
     {
-        let answer = send(address, path, &[], body).expect(200);
-        assert_eq!((&answer["duplicates"], ids(&answer)), (&json!(2), ids(&clean)), "{answer}");
+        let response = send(address, path, &[], body).expect(200);
+        assert_eq!((&response["duplicates"], ids(&response)), (&json!(2), ids(&clean)), "{response}");
     }
     dev.ok(&["topic", "create", "rows", "--partitions", "1"]);
     send(address, "/v1/topics/rows/records", &["content-type: text/csv"], CSV.as_bytes()).expect(200);
@@ -157,8 +157,8 @@ fn webhooks(dev: &Dev) {
     for (attempt, duplicate) in [(1, Value::Null), (2, json!(true))] {
         assert_eq!(send(address, path, &github, form).expect(200)["duplicate"], duplicate);
         assert_eq!(send(address, path, &[], stripe(attempt).as_bytes()).expect(200)["duplicate"], duplicate);
-        let answer = send(address, path, &["content-encoding: gzip"], &gzip(lines)).expect(200);
-        assert_eq!(answer["results"][1]["duplicate"], duplicate);
+        let response = send(address, path, &["content-encoding: gzip"], &gzip(lines)).expect(200);
+        assert_eq!(response["results"][1]["duplicate"], duplicate);
         assert_eq!(http::post(address, path, r#"{"ping":1}"#).expect(200)["duplicate"], Value::Null);
     }
     let found = values(dev, "hooks");
@@ -182,8 +182,8 @@ fn logs(dev: &Dev) {
     let body = gzip(export.to_string().as_bytes());
     for _ in 0..2 {
         assert_eq!(send(address, "/v1/topics/logs/v1/logs", &headers, &body).expect(200), json!({}));
-        let answer = send(address, "/v1/logs", &headers, &body).expect(200);
-        assert_eq!(answer["partialSuccess"]["rejectedLogRecords"], 1, "{answer}");
+        let response = send(address, "/v1/logs", &headers, &body).expect(200);
+        assert_eq!(response["partialSuccess"]["rejectedLogRecords"], 1, "{response}");
     }
     assert_eq!(values(dev, "logs").len(), 3);
     assert_eq!(
@@ -192,9 +192,9 @@ fn logs(dev: &Dev) {
     );
     for path in ["/v1/logs", "/v1/topics/logs/v1/logs"] {
         let protobuf = |body: &[u8]| send(address, path, &["content-type: application/x-protobuf"], body);
-        let answer = protobuf(b"\x0a\x0a\x12\x08\x12\x06\x2a\x04\x0a\x02hi");
+        let response = protobuf(b"\x0a\x0a\x12\x08\x12\x06\x2a\x04\x0a\x02hi");
         assert_eq!(
-            (answer.status, answer.header("content-type"), &*answer.body),
+            (response.status, response.header("content-type"), &*response.body),
             (200, Some("application/x-protobuf"), "")
         );
         assert_eq!((protobuf(b"").status, protobuf(b"\x10\x01").status), (200, 400));

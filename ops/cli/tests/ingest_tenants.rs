@@ -38,14 +38,18 @@ impl User {
 
     /// Sends a request, and checks that a tenant is told no position in the shared topics.
     fn send(&self, method: &str, path: &str, headers: &[&str], body: &str) -> http::Answer {
-        let answer =
+        let response =
             http::request(&self.address, method, path, &[headers, &[self.login.as_str()]].concat(), body);
         for secret in
             ["ffset\"", "\"partition\"", "\"origin\"", "\"path\"", "ingest.events-", "ingest.rejected-"]
         {
-            assert!(self.is_operator || !answer.body.contains(secret), "{method} {path}: {}", answer.body);
+            assert!(
+                self.is_operator || !response.body.contains(secret),
+                "{method} {path}: {}",
+                response.body
+            );
         }
-        answer
+        response
     }
 
     fn get(&self, path: &str) -> http::Answer {
@@ -157,16 +161,16 @@ fn two_tenants_with_equal_events_have_their_own_results_through_every_route() {
 fn sending(ann: &User, bob: &User) {
     let [of_ann, of_bob] = [ann, bob].map(|user| {
         let undated = r#"{"client":"shop","metric":"sale","amount":20}"#;
-        let answers = [
+        let responses = [
             user.send("POST", "/api/events", &["idempotency-key: one"], &events([1, 2, 3])),
             user.send("POST", "/api/events", &["webhook-id: delivery-1"], undated),
             user.post("/api/events", REJECTED),
             user.post("/api/events?simulateFailure=true", &events([7])),
         ];
         let mut ids = vec![user.post("/register_event", &event(10).to_string()).expect(202)["id"].clone()];
-        for answer in answers.map(|answer| answer.expect(200)) {
-            assert_eq!(answer["duplicates"], 0, "{answer}");
-            ids.extend(list(&answer["results"]).iter().map(|result| result["id"].clone()));
+        for response in responses.map(|response| response.expect(200)) {
+            assert_eq!(response["duplicates"], 0, "{response}");
+            ids.extend(list(&response["results"]).iter().map(|result| result["id"].clone()));
         }
         ids
     });
@@ -307,13 +311,13 @@ fn fields(cluster: &Secured, admin: &User, ann: &User, bob: &User) {
     ann.await_sum("", 6, 43);
     // One key, and one request for each tenant.
     for tenant in ["one", "two"] {
-        let answer = admin.send(
+        let response = admin.send(
             "POST",
             &format!("/api/events?tenant={tenant}"),
             &["idempotency-key: k"],
             &events([1]),
         );
-        assert_eq!(answer.expect(200)["results"][0]["event"]["tenant"], tenant);
+        assert_eq!(response.expect(200)["results"][0]["event"]["tenant"], tenant);
     }
 }
 

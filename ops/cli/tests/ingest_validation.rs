@@ -31,7 +31,7 @@ impl Cluster {
 
     /// Resubmits everything at both gateways and with the command at once, and returns how many were written.
     fn race(&self) -> u64 {
-        let count = |answer: Value| answer["resubmitted"].as_u64().expect("a number");
+        let count = |response: Value| response["resubmitted"].as_u64().expect("a number");
         std::thread::scope(|scope| {
             let requests = self.gateways.each_ref().map(|address| {
                 scope.spawn(move || {
@@ -47,15 +47,15 @@ impl Cluster {
     }
 
     fn list(&self, query: &str) -> Vec<Value> {
-        let answer = http::get(&self.gateways[0], &format!("/api/events?{query}")).expect(200);
-        answer["events"].as_array().expect("a list").clone()
+        let response = http::get(&self.gateways[0], &format!("/api/events?{query}")).expect(200);
+        response["events"].as_array().expect("a list").clone()
     }
 
     fn await_sum(&self, client: &str, count: u64, sum: u64) {
         for address in &self.gateways {
             wait_for("the events to count", || {
-                let answer = http::get(address, &format!("/api/aggregations?clientId={client}"));
-                let sums = &answer.json()["aggregations"][0];
+                let response = http::get(address, &format!("/api/aggregations?clientId={client}"));
+                let sums = &response.json()["aggregations"][0];
                 sums["count"] == count && sums["sum"] == sum
             });
         }
@@ -89,11 +89,11 @@ fn events(cluster: &Cluster) {
         http::request(address, "POST", "/api/events", &["webhook-id: 7"], r#"{"client":"shop","amount":20}"#)
             .expect(200)
     };
-    let answer =
+    let response =
         http::post(address, "/api/events", &format!(r#"[{dated},{{"client":"shop","amount":3000}}]"#))
             .expect(200);
     assert_says(
-        &answer["results"][0]["reason"].to_string(),
+        &response["results"][0]["reason"].to_string(),
         &["schema_mismatch: at /amount", "schema for client shop"],
     );
     assert_eq!(webhook()["failed"], 1);
@@ -185,8 +185,12 @@ fn abandoned_claims(cluster: &Cluster) {
     cluster.dev.cli().produce_ok(&[RESUBMITTED], &format!("{old}\n{running}\n"));
     let written = json!({ "value": 1, "headers": { "ingest-resubmitted": ids[0] } });
     http::post(address, "/produce?topic=claimed", &written.to_string()).expect(200);
-    let answer = cluster.resubmit("", json!({ "ids": ids }));
-    assert_eq!([&answer["already"], &answer["resubmitted"], &answer["failed"]], [&json!(1); 3], "{answer}");
+    let response = cluster.resubmit("", json!({ "ids": ids }));
+    assert_eq!(
+        [&response["already"], &response["resubmitted"], &response["failed"]],
+        [&json!(1); 3],
+        "{response}"
+    );
     assert_eq!(cluster.dev.cli().read("claimed"), "1\n2\n");
 }
 

@@ -29,7 +29,7 @@ fn start(flags: &[NodeFlags]) -> (Vec<Node>, Cli) {
 
 fn wait_ready(http: &str) {
     wait_for("the gateway", || {
-        try_request(http, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
+        try_request(http, "GET", "/readyz", &[], "").is_ok_and(|response| response.status == 200)
     });
 }
 
@@ -101,10 +101,10 @@ fn ingestion_gives_up_after_the_request_timeout() {
     wait_ready(&http);
     wait_for("the pipeline", || post(&http, "/api/events", EVENT).status == 200);
     nodes[1..].iter().for_each(|node| signal(node.pid(), libc::SIGSTOP));
-    let answer = post(&http, "/api/events", &EVENT.replace("\"a\"", "\"b\""));
+    let response = post(&http, "/api/events", &EVENT.replace("\"a\"", "\"b\""));
     // The pipeline's producer would wait for 12 s, and give another reason.
-    assert!(answer.body.contains("within http.request.timeout.ms"), "{}", answer.body);
-    assert!([503, 504].contains(&answer.status), "{}", answer.body);
+    assert!(response.body.contains("within http.request.timeout.ms"), "{}", response.body);
+    assert!([503, 504].contains(&response.status), "{}", response.body);
 }
 
 #[test]

@@ -77,8 +77,8 @@ fn every_acknowledged_record_is_in_the_log_once() {
     }
     let address = dev.http(2);
     common::wait_for("all events to be processed", || {
-        let answer = http::get(&address, "/api/aggregations?metric=load").expect(200);
-        answer["aggregations"][0]["count"] == taken
+        let response = http::get(&address, "/api/aggregations?metric=load").expect(200);
+        response["aggregations"][0]["count"] == taken
     });
 }
 

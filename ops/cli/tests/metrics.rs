@@ -13,10 +13,10 @@ struct Scrape(BTreeMap<String, f64>);
 
 impl Scrape {
     fn of(address: &str) -> Scrape {
-        let answer = http::get(address, "/metrics");
-        assert_eq!(answer.status, 200, "{answer:?}");
-        assert_eq!(answer.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
-        let series = answer.body.lines().filter(|line| !line.starts_with('#'));
+        let response = http::get(address, "/metrics");
+        assert_eq!(response.status, 200, "{response:?}");
+        assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
+        let series = response.body.lines().filter(|line| !line.starts_with('#'));
         let value = |line: &str| {
             let (series, value) = line.rsplit_once(' ').expect("a series and its value");
             (series.to_owned(), value.parse().expect("a number"))
@@ -127,8 +127,8 @@ fn the_figures_of_every_node_arrive_over_http_with_the_help_of_the_table() {
     let alone = Gateway::start(&dev.bootstrap());
     dev.ok(&["topic", "create", "counted", "--partitions", "2", "--replication", "3"]);
     let nodes = || {
-        let answer = http::get(&alone.address, "/v1/cluster/figures").expect(200);
-        answer["nodes"].as_array().expect("a list").clone()
+        let response = http::get(&alone.address, "/v1/cluster/figures").expect(200);
+        response["nodes"].as_array().expect("a list").clone()
     };
     wait_for("three nodes to report their replicas", || {
         nodes().iter().filter(|node| node["figures"]["strandline_replicas"]["value"] == 2.0).count() == 3

@@ -44,9 +44,9 @@ fn clients_of_another_protocol_and_proxy_headers_are_named_once() {
     wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
     for _ in 0..3 {
         for address in [&grpc, &peer, &kafka] {
-            let answer = http::get(address, "/healthz");
-            assert_eq!(answer.status, 400);
-            assert_says(&answer.body, &["the client speaks HTTP/1", "listen.http"]);
+            let response = http::get(address, "/healthz");
+            assert_eq!(response.status, 400);
+            assert_says(&response.body, &["the client speaks HTTP/1", "listen.http"]);
         }
         for address in [&grpc, &peer, &kafka, &web] {
             drop(TcpStream::connect(address).expect("it listens"));

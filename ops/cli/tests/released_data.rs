@@ -1,5 +1,5 @@
 //! Opens data directories of earlier releases. `released/` has those of every release that introduced a format,
-//! killed in the middle of its work, and the answers that clients of that release got.
+//! killed in the middle of its work, and the responses that clients of that release got.
 
 use crate::common::http::{get, request};
 use crate::common::{Dev, wait_for};

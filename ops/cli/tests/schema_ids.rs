@@ -51,10 +51,10 @@ fn a_wrong_id_fails_only_the_request_that_has_it(dev: &Dev) {
         for (body, status) in &callers {
             scope.spawn(move || {
                 for _ in 0..ROUNDS {
-                    let answer = post(body).expect(*status).to_string();
+                    let response = post(body).expect(*status).to_string();
                     let names_the_id =
-                        answer.contains("schema id 2, which is not registered under subject 't-value'");
-                    assert_eq!(names_the_id, *status == 400, "{answer}");
+                        response.contains("schema id 2, which is not registered under subject 't-value'");
+                    assert_eq!(names_the_id, *status == 400, "{response}");
                 }
             });
         }

@@ -19,7 +19,8 @@ impl Registry {
         let address = format!("127.0.0.1:{}", free_ports(1));
         let node = Single::start(&["--listen-http", &address]);
         wait_for("the registry to answer", || {
-            http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|answer| answer.status == 200)
+            http::try_request(&address, "GET", "/subjects", &[], "")
+                .is_ok_and(|response| response.status == 200)
         });
         Registry { node, address }
     }
@@ -404,7 +405,7 @@ fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
 }
 
 /// Answers each request with what `answer` returns for its head, until a connection sends nothing.
-fn serve(listener: TcpListener, answer: impl Fn(&str) -> (&'static str, String)) {
+fn serve(listener: TcpListener, response: impl Fn(&str) -> (&'static str, String)) {
     for mut stream in listener.incoming().flatten() {
         let lines = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
         let head = lines.collect::<Vec<_>>().join("\n");

@@ -20,7 +20,7 @@ fn with_settings(dir: &Path, args: &[&str], input: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Sends a request over HTTPS. Returns the answer and the server's certificate.
+/// Sends a request over HTTPS. Returns the response and the server's certificate.
 fn https(address: &str, ca: &Path, path: &str) -> (String, CertificateDer<'static>) {
     https_with(address, ca, path, "x: y")
 }
@@ -39,11 +39,11 @@ fn https_with(address: &str, ca: &Path, path: &str, header: &str) -> (String, Ce
     let mut stream = StreamOwned::new(client, TcpStream::connect(address).expect("it listens"));
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\n{header}\r\nconnection: close\r\n\r\n")
         .expect("it can be written");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The server may close without a closing alert.
-    let _ = stream.read_to_end(&mut answer);
+    let _ = stream.read_to_end(&mut response);
     let certificate = stream.conn.peer_certificates().expect("the handshake is complete")[0].clone();
-    (String::from_utf8_lossy(&answer).into_owned(), certificate.into_owned())
+    (String::from_utf8_lossy(&response).into_owned(), certificate.into_owned())
 }
 
 #[test]
@@ -67,8 +67,8 @@ fn one_command_gives_a_secured_cluster_and_settings_for_its_clients() {
     assert!(text.contains("TLS"), "the error names the cause: {text}");
 
     // A renewed certificate is used while the cluster serves.
-    let (answer, before) = https(&dev.http(1), &admin.join("ca.pem"), "/healthz");
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let (response, before) = https(&dev.http(1), &admin.join("ca.pem"), "/healthz");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     let security = dev.data_dir().join("security");
     let renew = Command::new(BIN)
         .args(["cert", "renew", "--dir"])
@@ -179,8 +179,8 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
         if TcpStream::connect(address(n)).is_err() {
             return "no listener yet".to_owned();
         }
-        let (answer, _) = https_with(&address(n), &ca, "/v1/topics", header);
-        answer.split(' ').nth(1).unwrap_or_default().to_owned()
+        let (response, _) = https_with(&address(n), &ca, "/v1/topics", header);
+        response.split(' ').nth(1).unwrap_or_default().to_owned()
     };
     let status = |n: usize| status_with(n, "x: y");
     let serves = |n: usize| wait_for("a gateway to serve", || status(n) == "200");

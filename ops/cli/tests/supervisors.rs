@@ -31,7 +31,8 @@ impl Setup {
 
     fn wait_ready(&self) {
         wait_for("the node to be ready", || {
-            http::try_request(&self.http, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
+            http::try_request(&self.http, "GET", "/readyz", &[], "")
+                .is_ok_and(|response| response.status == 200)
         });
     }
 }
@@ -95,7 +96,7 @@ fn a_node_and_a_gateway_serve_and_stop_while_nobody_reads_their_log() {
     command.args(["--bootstrap", &setup.cli().bootstrap]).current_dir(setup.dir.path());
     let mut gateway = start(command, shared());
     wait_for("the gateway to serve", || {
-        http::try_request(&address, "GET", "/v1/topics", &[], "").is_ok_and(|answer| answer.status == 200)
+        http::try_request(&address, "GET", "/v1/topics", &[], "").is_ok_and(|response| response.status == 200)
     });
     for process in [&mut gateway, &mut node] {
         send(process, libc::SIGTERM);

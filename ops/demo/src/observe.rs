@@ -1,5 +1,5 @@
 //! Measures the lag of the groups: fetches the high watermarks and the committed offsets once per second. If
-//! an answer is missing, the previous figures remain.
+//! a response is missing, the previous figures remain.
 
 use super::{Running, TOPIC};
 use std::collections::BTreeMap;
@@ -51,8 +51,8 @@ async fn look(running: &Running) {
         let found = admin.high_watermarks(&brokers, topic.as_slice(), ANSWER).await;
         ends.extend(found.into_iter().map(|(partition, end)| (partition.partition, end)));
         for (group, committed) in running.groups.iter().zip(&mut committed) {
-            let answer = tokio::time::timeout(ANSWER, admin.group_offsets(group.name())).await;
-            if let Ok(Ok(offsets)) = answer {
+            let response = tokio::time::timeout(ANSWER, admin.group_offsets(group.name())).await;
+            if let Ok(Ok(offsets)) = response {
                 let ours = offsets.into_iter().filter(|(partition, _)| &*partition.topic == TOPIC);
                 *committed = ours.map(|(partition, at)| (partition.partition, at.position.offset)).collect();
             }

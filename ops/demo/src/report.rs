@@ -74,7 +74,7 @@ pub struct Written {
     pub acknowledged: u64,
     /// Payments that were certainly not written.
     pub failed: u64,
-    /// Payments that may or may not have been written, because no answer arrived in time.
+    /// Payments that may or may not have been written, because no response arrived in time.
     pub unknown: u64,
     /// Payments that are due but not sent yet, because the cluster accepts them more slowly than they come
     /// due.

@@ -74,7 +74,7 @@ pub struct ConsumerMember {
     /// at once.
     pub away: bool,
     pub epoch: GroupEpoch,
-    /// The epoch before this one, which the member still uses if the answer with the current one was lost.
+    /// The epoch before this one, which the member still uses if the response with the current one was lost.
     pub previous_epoch: GroupEpoch,
     /// Partitions that the member may consume.
     pub assigned: Partitions,

@@ -55,19 +55,19 @@ fn a_registration_for_another_cluster_or_from_another_directory_is_refused() {
 fn a_broker_registers_once_in_an_entry_so_its_epochs_strictly_increase() {
     let mut world = World::formed();
     let both = Command::Batch(vec![registration(1, None), registration(1, None), registration(2, None)]);
-    let Response::Batch(answers) = world.apply(both) else { panic!() };
+    let Response::Batch(responses) = world.apply(both) else { panic!() };
     let epoch = BrokerEpoch(world.image.index);
-    assert_eq!(answers[0], Response::Registered { epoch });
-    assert!(matches!(answers[1], Response::Rejected(Rejection::Invalid(_))));
-    assert_eq!(answers[2], Response::Registered { epoch });
+    assert_eq!(responses[0], Response::Registered { epoch });
+    assert!(matches!(responses[1], Response::Rejected(Rejection::Invalid(_))));
+    assert_eq!(responses[2], Response::Registered { epoch });
     // Unregistering the broker in between does not help either.
     let around = Command::Batch(vec![
         registration(3, None),
         Command::UnregisterBroker { id: id(3) },
         registration(3, None),
     ]);
-    let Response::Batch(answers) = world.apply(around) else { panic!() };
-    assert!(matches!(answers[1], Response::Rejected(Rejection::Invalid(_))));
+    let Response::Batch(responses) = world.apply(around) else { panic!() };
+    assert!(matches!(responses[1], Response::Rejected(Rejection::Invalid(_))));
 }
 
 #[test]

@@ -244,7 +244,7 @@ fn offsets_and_groups_are_deleted_only_while_the_group_has_no_members() {
     assert_eq!(committed(&world), None, "a group that exists only by its offsets");
 }
 
-/// A client that got no answer from one coordinator continues at the next one. The proposals that the first
+/// A client that got no response from one coordinator continues at the next one. The proposals that the first
 /// one still has may be agreed on at any time.
 #[test]
 fn a_late_commit_never_replaces_a_newer_one() {
@@ -439,7 +439,7 @@ fn producer_ids_come_in_blocks_that_never_overlap() {
 #[test]
 fn a_batch_answers_each_command_and_goes_on_after_a_rejection() {
     let mut world = World::with_partition(&[]);
-    let Response::Batch(answers) = world.apply(Command::Batch(vec![
+    let Response::Batch(responses) = world.apply(Command::Batch(vec![
         commit(None, 1),
         commit(Some((1, "a")), 9),
         Command::Batch(vec![]),
@@ -447,10 +447,10 @@ fn a_batch_answers_each_command_and_goes_on_after_a_rejection() {
     ])) else {
         panic!()
     };
-    assert_eq!(answers[0], Response::Done);
-    assert_eq!(answers[1], Response::Rejected(Rejection::UnknownGroup));
-    assert!(matches!(answers[2], Response::Rejected(Rejection::Invalid(_))));
-    assert_eq!(answers[3], Response::Done);
+    assert_eq!(responses[0], Response::Done);
+    assert_eq!(responses[1], Response::Rejected(Rejection::UnknownGroup));
+    assert!(matches!(responses[2], Response::Rejected(Rejection::Invalid(_))));
+    assert_eq!(responses[3], Response::Done);
     assert_eq!(committed(&world), Some(2));
 }
 

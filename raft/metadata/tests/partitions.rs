@@ -328,8 +328,8 @@ fn replicas_are_set_by_compare_and_set_and_grow_outside_the_isr() {
 fn a_replica_list_is_not_empty_without_repetition_and_of_known_brokers() {
     let mut world = World::with_partition(&[]);
     for replicas in [&[][..], &[1, 1], &[1, 9]] {
-        let answer = world.set_replicas(replicas);
-        assert!(matches!(answer, Response::Rejected(Rejection::InvalidReplicas(_))), "{replicas:?}");
+        let response = world.set_replicas(replicas);
+        assert!(matches!(response, Response::Rejected(Rejection::InvalidReplicas(_))), "{replicas:?}");
     }
 }
 
@@ -364,8 +364,12 @@ fn members_of_isr_and_elr_are_removed_only_if_enough_in_sync_ones_remain() {
             world.alter(&[1, 2]);
             world.alter(isr);
         }
-        let answer = world.set_replicas(replicas);
-        assert_eq!(matches!(answer, Response::Partition(_)), accepted, "{isr:?} to {replicas:?}: {answer:?}");
+        let response = world.set_replicas(replicas);
+        assert_eq!(
+            matches!(response, Response::Partition(_)),
+            accepted,
+            "{isr:?} to {replicas:?}: {response:?}"
+        );
     }
 }
 

@@ -426,22 +426,22 @@ proptest! {
             let before = image.clone();
             let mut delta = Delta::default();
             let index = before.index + 1;
-            let answer = machine::apply(&mut image, index, &command, &mut delta);
+            let response = machine::apply(&mut image, index, &command, &mut delta);
             image.check().unwrap();
             check_epochs(&before, &image, &delta);
             check_delta(&before, &image, &delta);
             check_intentions(&before, &image, &command);
-            if let Response::Rejected(_) = answer {
+            if let Response::Rejected(_) = response {
                 prop_assert!(delta.is_empty());
                 prop_assert_eq!(&Image { index: before.index, ..image.clone() }, &before);
             }
-            log.push((command, answer));
+            log.push((command, response));
         }
         let replay = |mut from: Image, log: &[(Command, Response)]| {
-            for (command, answer) in log {
+            for (command, response) in log {
                 let decoded = Command::decode(&command.encode()).unwrap();
                 let index = from.index + 1;
-                assert_eq!(&machine::apply(&mut from, index, &decoded, &mut Delta::default()), answer);
+                assert_eq!(&machine::apply(&mut from, index, &decoded, &mut Delta::default()), response);
             }
             from
         };
@@ -465,7 +465,7 @@ proptest! {
         }
         let mut at_once = one_by_one.clone();
         let mut commands = Vec::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let indexed = |s: &Step| {
             matches!(
                 s,
@@ -479,12 +479,12 @@ proptest! {
         for step in steps.iter().filter(|s| !indexed(s)) {
             let command = command(step, &one_by_one);
             let index = one_by_one.index + 1;
-            answers.push(machine::apply(&mut one_by_one, index, &command, &mut Delta::default()));
+            responses.push(machine::apply(&mut one_by_one, index, &command, &mut Delta::default()));
             commands.push(command);
         }
         let index = one_by_one.index.max(at_once.index + 1);
         let batch = machine::apply(&mut at_once, index, &Command::Batch(commands), &mut Delta::default());
-        prop_assert_eq!(batch, Response::Batch(answers));
+        prop_assert_eq!(batch, Response::Batch(responses));
         prop_assert_eq!(Image { index: 0, ..at_once }, Image { index: 0, ..one_by_one });
     }
 

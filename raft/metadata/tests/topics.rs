@@ -127,17 +127,17 @@ fn an_unknown_configuration_is_refused_with_the_nearest_name() {
         ("Cleanup.Policy", Some("cleanup.policy")),
         ("frobnicate.the.whole.thing", None),
     ] {
-        let answer = world.configure(&[(wrong, "1")], &[]);
-        let Response::Rejected(Rejection::InvalidConfig { key, reason }) = answer else {
-            panic!("{answer:?}")
+        let response = world.configure(&[(wrong, "1")], &[]);
+        let Response::Rejected(Rejection::InvalidConfig { key, reason }) = response else {
+            panic!("{response:?}")
         };
         assert_eq!(key, wrong);
         match nearest {
             Some(nearest) => assert!(reason.contains(nearest), "{reason}"),
             None => assert!(!reason.contains("mean"), "{reason}"),
         }
-        let answer = world.configure(&[], &[wrong]);
-        assert!(matches!(answer, Response::Rejected(Rejection::InvalidConfig { .. })));
+        let response = world.configure(&[], &[wrong]);
+        assert!(matches!(response, Response::Rejected(Rejection::InvalidConfig { .. })));
     }
 }
 
@@ -180,10 +180,10 @@ fn configuration_values_are_checked() {
             assert_eq!(world.configure(&[(key, value)], &[]), Response::Done, "{key}={value}");
         }
         for value in bad {
-            let answer = world.configure(&[(key, value)], &[]);
+            let response = world.configure(&[(key, value)], &[]);
             assert!(
-                matches!(&answer, Response::Rejected(Rejection::InvalidConfig { key: k, .. }) if k == key),
-                "{key}={value}: {answer:?}"
+                matches!(&response, Response::Rejected(Rejection::InvalidConfig { key: k, .. }) if k == key),
+                "{key}={value}: {response:?}"
             );
         }
     }
@@ -344,8 +344,8 @@ fn flush_ack_can_be_disabled_but_not_enabled_again() {
     let mut world = World::with_partition(&[]);
     assert_eq!(world.configure(&[("flush", "interval")], &[]), Response::Done);
     assert_eq!(world.configure(&[("flush", "os")], &[]), Response::Done);
-    for answer in [world.configure(&[("flush", "ack")], &[]), world.configure(&[], &["flush"])] {
-        assert!(matches!(answer, Response::Rejected(Rejection::InvalidConfig { .. })), "{answer:?}");
+    for response in [world.configure(&[("flush", "ack")], &[]), world.configure(&[], &["flush"])] {
+        assert!(matches!(response, Response::Rejected(Rejection::InvalidConfig { .. })), "{response:?}");
     }
     assert_eq!(world.configure(&[("retention.ms", "1000")], &[]), Response::Done);
 }
@@ -426,7 +426,7 @@ fn an_older_version_rejects_a_whole_command_that_names_a_newer_setting() {
         let mut world = World::with_partition(&[]);
         world.image.metadata_version = before;
         let mixed = [setting, ("retention.ms", "60000")];
-        let refused = |answer| matches!(answer, Response::Rejected(Rejection::InvalidConfig { key, .. }) if key == setting.0);
+        let refused = |response| matches!(response, Response::Rejected(Rejection::InvalidConfig { key, .. }) if key == setting.0);
         assert!(refused(world.configure(&mixed, &[])), "{setting:?}");
         assert!(world.image.topics.get(&TOPIC).unwrap().configs.is_empty(), "{setting:?}");
 

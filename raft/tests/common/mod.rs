@@ -299,8 +299,8 @@ impl Cluster {
     /// Proposes the registration of a broker with this id. Returns whether it was answered.
     pub fn register(&self, from: u64, number: u64) -> bool {
         let handle = self.handle(from);
-        let answer = block_on(handle.propose(registration(number), PATIENCE));
-        match answer {
+        let response = block_on(handle.propose(registration(number), PATIENCE));
+        match response {
             Ok(Response::Registered { .. }) => true,
             Ok(other) => panic!("{other:?}"),
             Err(_) => false,

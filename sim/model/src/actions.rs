@@ -20,7 +20,7 @@ impl Replication {
             }
         }
         out.extend((0..s.net.len()).map(Action::Deliver));
-        if s.answer.is_some() {
+        if s.response.is_some() {
             out.push(Action::DeliverAnswer);
         }
         // Raft waits for brokers whose images are too far behind.

@@ -43,7 +43,7 @@ impl Model for Replication {
             history: vec![metadata],
             net: vec![],
             alters: vec![],
-            answer: None,
+            response: None,
             committed: Log::EMPTY,
             lineage: 0,
             deleted: 0,
@@ -282,7 +282,7 @@ impl Replication {
             Err(verdict) => verdict,
         };
         if answered {
-            s.answer = Some(Answer {
+            s.response = Some(Answer {
                 to: alter.requester,
                 leader_epoch: alter.leader_epoch,
                 named: alter.partition_epoch,
@@ -292,19 +292,19 @@ impl Replication {
     }
 
     fn deliver_answer(&self, s: &mut State) {
-        let Some(answer) = s.answer.take() else { return };
-        let b = answer.to as usize;
-        let Some(leader) = s.replicas[b].leader_mut().filter(|l| l.epoch == answer.leader_epoch) else {
+        let Some(response) = s.response.take() else { return };
+        let b = response.to as usize;
+        let Some(leader) = s.replicas[b].leader_mut().filter(|l| l.epoch == response.leader_epoch) else {
             return;
         };
-        match answer.verdict {
+        match response.verdict {
             Verdict::Applied { partition_epoch, isr, has_elr } => {
                 if partition_epoch > leader.partition_epoch {
                     leader.adopt(partition_epoch, isr, has_elr);
                 }
             }
             Verdict::Rejected => {
-                if !self.rules.rejection_keeps_pending && answer.named == leader.partition_epoch {
+                if !self.rules.rejection_keeps_pending && response.named == leader.partition_epoch {
                     leader.forget_proposals();
                 }
             }

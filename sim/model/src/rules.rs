@@ -96,7 +96,7 @@ rules! {
     hw_needs_min_isr,
     /// Where candidates are kept, the high watermark does not move while the ELR has members.
     hw_waits_for_elr,
-    /// After an answer that its image does not show yet, the leader counts new replicas for the minimum.
+    /// After a response that its image does not show yet, the leader counts new replicas for the minimum.
     new_replicas_count_after_answer,
     /// An acknowledgement counts only under the current broker epoch.
     hw_needs_current_broker_epoch,

@@ -172,7 +172,7 @@ pub struct State {
     pub history: Vec<Metadata>,
     pub net: Vec<Message>,
     pub alters: Vec<AlterPartition>,
-    pub answer: Option<Answer>,
+    pub response: Option<Answer>,
     /// Records that were ever below the high watermark of a leader, that is visible and acknowledged, since
     /// the unclean election of epoch `lineage` if there was one. Records lost in an unclean election are
     /// excused, later ones are not.

@@ -221,7 +221,7 @@ fn did(kind: &EventKind) -> String {
         EventKind::AccessRequest { request, user, password, right, .. } => {
             format!("begins request {request} as {user} with password {password}: {right:?}")
         }
-        EventKind::AccessAnswer { request, answer, .. } => format!("has request {request}: {answer:?}"),
+        EventKind::AccessAnswer { request, response, .. } => format!("has request {request}: {response:?}"),
         EventKind::RegistryRequest { call, request, .. } => format!("begins request {call}: {request:?}"),
         EventKind::RegistryAnswer { call, outcome, .. } => {
             format!("has request {call} {}", became(outcome, |reply| format!(": {reply:?}")))

@@ -22,7 +22,7 @@ pub const LATE_EFFECTS: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 
-/// The end of a command before its answer.
+/// The end of a command before its response.
 #[derive(Clone, Copy, Debug)]
 pub enum Interruption {
     GivesUpAfter(Duration),

@@ -1,4 +1,4 @@
-//! A firewall drops every connection to one node, which still opens connections and gets its answers on them. The
+//! A firewall drops every connection to one node, which still opens connections and gets its responses on them. The
 //! node is often the leader of Raft. The others must keep serving (I19), first checked without other faults.
 
 use super::Condition;

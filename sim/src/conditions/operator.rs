@@ -86,7 +86,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives a command, sometimes twice, and sometimes without waiting for its answer.
+/// Gives a command, sometimes twice, and sometimes without waiting for its response.
 fn give(operator: &mut Operator<'_, '_>, invocation: &Invocation, rng: &mut StdRng) -> Result<(), Failure> {
     for _ in 0..pick(&[1, 1, 1, 2], rng) {
         let after = Duration::from_millis(1 << rng.random_range(2..9));

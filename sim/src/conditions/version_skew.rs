@@ -79,7 +79,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
             from = to;
         }
     }
-    // The command needs an answer from every node, which the faults may never allow.
+    // The command needs a response from every node, which the faults may never allow.
     for _ in 0..3 {
         if !harness.wait(Duration::from_secs(4), |harness| harness.agreed().version == LATEST)? {
             harness.commands.submit_urgent(AdminCommand::Upgrade);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Built from the events since the cluster converged.
 #[derive(Debug, Default)]
 pub struct AdmissionProgress {
-    /// Rights of the requests without an answer.
+    /// Rights of the requests without a response.
     asked: BTreeMap<u64, Right>,
     changed: bool,
     /// A request to read was served or refused for certain; `written`: one to write.
@@ -20,8 +20,8 @@ impl AdmissionProgress {
         match &event.kind {
             EventKind::AccessChanged { outcome: Outcome::Acknowledged(()), .. } => self.changed = true,
             EventKind::AccessRequest { request, right, .. } => drop(self.asked.insert(*request, *right)),
-            EventKind::AccessAnswer { request, answer, .. } => {
-                match self.asked.remove(request).filter(|_| !matches!(answer, Admission::Unknown(_))) {
+            EventKind::AccessAnswer { request, response, .. } => {
+                match self.asked.remove(request).filter(|_| !matches!(response, Admission::Unknown(_))) {
                     Some(Right::Read) => self.read = true,
                     Some(Right::Write) => self.written = true,
                     None => {}
@@ -57,14 +57,14 @@ mod tests {
         let session = Session(1);
         let mut follow = |kind| progress.follow(&Event { at_us: 0, kind });
         follow(EventKind::AccessChanged { session, change: 1, outcome: Outcome::Acknowledged(()) });
-        for (request, right, answer) in [
+        for (request, right, response) in [
             (1, Right::Read, Admission::Served),
             (2, Right::Write, Admission::Unknown("no answer".to_owned())),
         ] {
             let user = "guest-1".into();
             let password = 1;
             follow(EventKind::AccessRequest { session, request, user, password, right });
-            follow(EventKind::AccessAnswer { session, request, answer });
+            follow(EventKind::AccessAnswer { session, request, response });
         }
         assert_eq!(progress.reached(), Err("no request of a guest to write was decided".to_owned()));
     }

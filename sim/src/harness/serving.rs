@@ -54,7 +54,7 @@ impl SendAttempt {
             Outcome::Acknowledged(_) => true,
             // Without acks=all a producer is promised nothing.
             Outcome::Failed(_) => self.acks != Acks::All,
-            // An idempotent producer can retry safely, so it must get an answer in the end.
+            // An idempotent producer can retry safely, so it must get a response in the end.
             Outcome::Unknown(_) => self.acks != Acks::All || !self.idempotent || self.excused,
         }
     }

@@ -262,7 +262,7 @@ pub enum EventKind {
     AccessAnswer {
         session: Session,
         request: u64,
-        answer: Admission,
+        response: Admission,
     },
     /// A request to the schema registry starts, or a write to the topic that checks schema ids.
     RegistryRequest {
@@ -296,7 +296,7 @@ pub enum EventKind {
         session: Session,
         step: queues::QueueStep,
     },
-    /// An answer about old records of a tiered partition.
+    /// A response about old records of a tiered partition.
     Probed {
         session: Session,
         tp: Tp,

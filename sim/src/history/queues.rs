@@ -67,7 +67,7 @@ pub enum Decision {
     Renew,
 }
 
-/// An action of a producer or a worker, or an answer to it.
+/// An action of a producer or a worker, or a response to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueueStep {
     Send(Job),

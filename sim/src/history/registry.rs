@@ -1,4 +1,4 @@
-//! Requests to the schema registry and their answers, and schemas so small that the oracle judges them itself.
+//! Requests to the schema registry and their responses, and schemas so small that the oracle judges them itself.
 
 use super::Attempt;
 use serde_json::{Value, json};

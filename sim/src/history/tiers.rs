@@ -1,4 +1,4 @@
-//! The answers that a client gets about old records of a tiered partition.
+//! The responses that a client gets about old records of a tiered partition.
 
 /// A record's place and time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

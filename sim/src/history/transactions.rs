@@ -20,7 +20,7 @@ impl std::fmt::Display for Transaction {
     }
 }
 
-/// An action of a session, or an answer to it.
+/// An action of a session, or a response to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// A new producer asks for a transactional id.
@@ -33,7 +33,7 @@ pub enum Step {
     Written { attempt: Attempt, offset: i64 },
     /// The client asks for a commit, or for an abort.
     Ends { transaction: Transaction, commit: bool },
-    /// The answer to that request.
+    /// The response to that request.
     Ended { transaction: Transaction, commit: bool, outcome: Outcome<()> },
     /// The client leaves the transaction open for good.
     Abandoned { transaction: Transaction },

@@ -146,7 +146,7 @@ impl Access {
         self.spread.known_since(index).is_some_and(|since_us| since_us < asked_us)
     }
 
-    fn answered(&mut self, number: u64, answer: &Admission) -> Check {
+    fn answered(&mut self, number: u64, response: &Admission) -> Check {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
         let Request { user: name, password, right, asked_us } = &request;
         let this = &*self;
@@ -155,7 +155,7 @@ impl Access {
         let passwords: BTreeSet<Option<u32>> =
             user.password.possible(|at| this.is_known(at, *asked_us)).collect();
         let (may_be_granted, may_be_missing) = this.grants(user, *right, *asked_us);
-        let wrong = match answer {
+        let wrong = match response {
             Admission::Served if !passwords.contains(&Some(*password)) => {
                 "the user was removed or has another password"
             }
@@ -166,7 +166,7 @@ impl Access {
         };
         violated(format!(
             "request {number} of {name} with password {password}, to {right:?}, asked at {asked_us} µs, was \
-             answered with {answer:?}, but every node knew that {wrong}; {user:?}"
+             answered with {response:?}, but every node knew that {wrong}; {user:?}"
         ))
     }
 
@@ -221,7 +221,7 @@ impl Invariant for Access {
                 let right = *right;
                 self.requests.insert(*request, Request { user, password, right, asked_us: event.at_us });
             }
-            EventKind::AccessAnswer { request, answer, .. } => return self.answered(*request, answer),
+            EventKind::AccessAnswer { request, response, .. } => return self.answered(*request, response),
             _ => {}
         }
         Ok(())
@@ -281,14 +281,14 @@ mod tests {
         set_except(bench, change, setting, &[]);
     }
 
-    fn ask(bench: &mut TestBench, password: u32, answer: Admission) -> Check {
+    fn ask(bench: &mut TestBench, password: u32, response: Admission) -> Check {
         let session = READER;
         let request = bench.now_us;
         let user = "guest-1".into();
         let right = Right::Read;
         bench.record(EventKind::AccessRequest { session, request, user, password, right }).unwrap();
         bench.step().unwrap();
-        bench.record(EventKind::AccessAnswer { session, request, answer })
+        bench.record(EventKind::AccessAnswer { session, request, response })
     }
 
     fn refused() -> Admission {

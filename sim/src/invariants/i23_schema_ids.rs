@@ -1,8 +1,8 @@
 //! I23: a topic that checks schema ids never refuses a registered one, however recently and wherever it was
 //! registered, and never stores a record with a wrong one. Source: hazard 50 in hazards.md.
 //!
-//! Checks the answers to the writes, and every record that is read. A write may fail for other reasons, or end
-//! without an answer.
+//! Checks the responses to the writes, and every record that is read. A write may fail for other reasons, or end
+//! without a response.
 
 use super::{Check, Invariant, named};
 use crate::history::registry::{Reply, Request};
@@ -13,7 +13,7 @@ named!("I23-schema-ids");
 
 #[derive(Debug, Default)]
 pub struct SchemaIds {
-    /// Writes without an answer, by the number of the request.
+    /// Writes without a response, by the number of the request.
     open: BTreeMap<u64, Request>,
     /// The records that must not be stored, with their ids.
     wrong: BTreeMap<Attempt, Option<u32>>,
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::invariants::testkit::{READER, WRITER, tp};
 
-    /// Whether the answer to a write, and then a read of its record, are accepted.
+    /// Whether the response to a write, and then a read of its record, are accepted.
     fn accepted(registered: bool, outcome: Outcome<Reply>) -> [bool; 2] {
         let mut invariant = SchemaIds::default();
         let mut record = |kind| invariant.event(&Event { at_us: 0, kind }).is_ok();

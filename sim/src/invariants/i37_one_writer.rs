@@ -85,8 +85,8 @@ mod tests {
     fn the_copy_acknowledges_only_records_that_were_sent_before_it_closed() {
         let mut ledger = LinkLedger::default();
         let is_fine = |ledger: &mut LinkLedger, side, number| {
-            let answer = write(ledger, side, number, at(0));
-            check_event(ledger, &answer).is_ok()
+            let response = write(ledger, side, number, at(0));
+            check_event(ledger, &response).is_ok()
         };
         turn(&mut ledger, Side::New, Copying, 1, 10);
         turn(&mut ledger, Side::New, Closing, 2, 20);

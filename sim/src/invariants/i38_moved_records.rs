@@ -52,7 +52,7 @@ pub fn check_log(ledger: &LinkLedger, read: ReadLog<'_>) -> Check {
         let Some((attempt, write)) = known.filter(|(_, write)| write.tp == *tp) else {
             return violated(format!("{tp} in {side} has {record:?} at {offset}, which nobody sent there"));
         };
-        if let Some((_, Outcome::Failed(why))) = &write.answer {
+        if let Some((_, Outcome::Failed(why))) = &write.response {
             return violated(format!("{tp} in {side} has {attempt:?} at {offset}, which failed: {why}"));
         }
         if let Some(first) = places.insert(attempt, *offset) {
@@ -82,7 +82,7 @@ pub fn check_log(ledger: &LinkLedger, read: ReadLog<'_>) -> Check {
 /// or because it was lost.
 fn is_followed(ledger: &LinkLedger, write: &Write, offset: i64, end: i64) -> bool {
     let mut of_key = ledger.writes.values().filter(|other| (&other.tp, other.key) == (&write.tp, write.key));
-    of_key.any(|other| match &other.answer {
+    of_key.any(|other| match &other.response {
         Some((_, Outcome::Acknowledged(Some(later)))) => {
             *later > offset && (*later >= end || ledger.is_lost(other))
         }
@@ -100,7 +100,7 @@ pub fn check_time_behind(ledger: &LinkLedger, loss: &Loss, complete_until_us: u6
         Some((attempt, write)) => violated(format!(
             "the status calls the copy of {} complete until {complete_until_us} µs, but it ends at {} and lacks \
              {attempt:?}: {:?}",
-            loss.tp, loss.from_offset, write.answer
+            loss.tp, loss.from_offset, write.response
         )),
         None => Ok(()),
     }

@@ -37,7 +37,7 @@ enum Operation {
     Write,
     Read,
     Commit,
-    /// From the request to commit a transaction to its answer. One that never gets there counts from its first record.
+    /// From the request to commit a transaction to its response. One that never gets there counts from its first record.
     Transaction,
     /// From the acknowledgement of a job to its first delivery.
     Delivery,

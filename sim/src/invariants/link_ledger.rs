@@ -72,14 +72,14 @@ pub struct Write {
     /// Number of its key, in a compacted topic.
     pub key: Option<u32>,
     pub sent_us: u64,
-    /// The answer with its time.
-    pub answer: Option<(u64, Outcome<Option<i64>>)>,
+    /// The response with its time.
+    pub response: Option<(u64, Outcome<Option<i64>>)>,
 }
 
 impl Write {
     /// The time of its acknowledgement, and the offset if that is known.
     pub fn acknowledged(&self) -> Option<(u64, Option<i64>)> {
-        match self.answer {
+        match self.response {
             Some((at_us, Outcome::Acknowledged(offset))) => Some((at_us, offset)),
             _ => None,
         }
@@ -211,12 +211,12 @@ impl LinkLedger {
         let turned_us = self.cluster(side).turned_us;
         match (&event.kind, self.stay.as_mut().filter(|stay| stay.side == side)) {
             (EventKind::Send { attempt, tp, key, .. }, _) => {
-                let write = Write { side, tp: tp.clone(), key: *key, sent_us: event.at_us, answer: None };
+                let write = Write { side, tp: tp.clone(), key: *key, sent_us: event.at_us, response: None };
                 self.writes.insert(*attempt, write);
             }
             (EventKind::Sent { attempt, outcome, .. }, _) => {
                 if let Some(write) = self.writes.get_mut(attempt) {
-                    write.answer = Some((event.at_us, outcome.clone()));
+                    write.response = Some((event.at_us, outcome.clone()));
                 }
             }
             (EventKind::Read { attempt, .. }, _) => self.processed.extend(*attempt),
@@ -271,7 +271,7 @@ pub(super) mod made {
         ledger.agree(side, Arc::new(image), at_us)
     }
 
-    /// Sends the record `number` at the time `number`, and returns the event of its answer.
+    /// Sends the record `number` at the time `number`, and returns the event of its response.
     pub fn write(ledger: &mut LinkLedger, side: Side, number: u64, outcome: Outcome<Option<i64>>) -> Event {
         let session = WRITER;
         let attempt = Attempt(number);
@@ -279,9 +279,9 @@ pub(super) mod made {
         let kind =
             EventKind::Send { session, attempt, tp: tp(), acks, idempotent: true, once: true, key: None };
         ledger.event(side, &Event { at_us: number, kind });
-        let answer = Event { at_us: number + 1, kind: EventKind::Sent { session, attempt, outcome } };
-        ledger.event(side, &answer);
-        answer
+        let response = Event { at_us: number + 1, kind: EventKind::Sent { session, attempt, outcome } };
+        ledger.event(side, &response);
+        response
     }
 
     pub fn at(offset: i64) -> Outcome<Option<i64>> {

@@ -177,13 +177,13 @@ impl Links {
             self.tcp.expire(now_us);
         }
         (self.now_us, self.is_flushed) = (now_us, false);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while let Some(first) = self.in_flight.first_entry()
             && *first.key() <= now_us
         {
-            answers.extend(first.remove().into_iter().filter_map(|due| self.arrive(due)));
+            responses.extend(first.remove().into_iter().filter_map(|due| self.arrive(due)));
         }
-        answers.into_iter().for_each(|answer| self.send(answer));
+        responses.into_iter().for_each(|response| self.send(response));
     }
 
     /// Transmits a segment, unless its connection is held. Repetitions do not pile up behind a hold.
@@ -237,7 +237,7 @@ impl Links {
         self.in_flight.entry(arrival_us).or_default().push(InFlight { segment, period });
     }
 
-    /// Returns an answer to send.
+    /// Returns a response to send.
     fn arrive(&mut self, due: InFlight) -> Option<Segment> {
         let route = due.segment.route;
         let link = &mut self.links[route.from.host][route.to.host];

@@ -126,7 +126,7 @@ impl Tcp {
         true
     }
 
-    /// Hands a segment to its receiver. Returns the answer if the receiver's kernel does not give it.
+    /// Hands a segment to its receiver. Returns the response if the receiver's kernel does not give it.
     pub fn deliver(&mut self, mut segment: Segment) -> Option<Segment> {
         let back = segment.route.back();
         if segment.is_reset() {

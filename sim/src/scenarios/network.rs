@@ -76,7 +76,7 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let address = harness.world.address_of(asked);
     let wanted = name.clone();
     let stop = go.clone();
-    let answer = told.clone();
+    let response = told.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let made = client.admin().create_topic(NewTopic::new(&wanted).partitions(1)).await;
@@ -87,7 +87,7 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
             Ok(_) => client.admin().delete_topic(&wanted).await,
             Err(error) => Err(error),
         };
-        *answer.lock() = Some(gone);
+        *response.lock() = Some(gone);
     };
     harness.world.add_client(&format!("maker-{}", harness.world.now_us()), software(code));
     let is_there = |harness: &Harness<'_>| harness.agreed().partitions.keys().any(|tp| *tp.topic == *name);

@@ -176,7 +176,7 @@ pub const METADATA_BEHIND: Scenario = Scenario {
     },
 };
 
-/// Makes one request with a new client that knows only this node, and returns the answer.
+/// Makes one request with a new client that knows only this node, and returns the response.
 fn ask(
     harness: &mut Harness<'_>,
     node: u64,
@@ -184,11 +184,11 @@ fn ask(
 ) -> Result<strandline_client::Result<()>, Failure> {
     let told: Arc<Mutex<Option<strandline_client::Result<()>>>> = Arc::default();
     let address = harness.world.address_of(node);
-    let answer = told.clone();
+    let response = told.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let result = request.clone()(client.admin()).await;
-        *answer.lock() = Some(result);
+        *response.lock() = Some(result);
     };
     harness.world.add_client(&format!("asker-{}", harness.world.now_us()), software(code));
     harness.require(seconds(40), "an answer", |_| told.lock().is_some())?;
@@ -212,9 +212,9 @@ fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let deleted = name.clone();
     let delete = async move |admin: Admin| admin.delete_topic(&deleted).await;
     let provoked = ask(harness, controller, delete)?.is_ok() && knows(harness);
-    let answer = ask(harness, behind, create(topic.validate_only()))?;
+    let response = ask(harness, behind, create(topic.validate_only()))?;
     harness.repair(slow);
-    match answer {
+    match response {
         Err(error) if provoked && error.code() == Some(ErrorCode::TopicExists) => {
             let what = format!("the topic was deleted, and node {behind} refuses its name: {error}");
             Err(Failure::Safety(Violation { invariant: "I13-metadata", what }))

@@ -35,7 +35,7 @@ pub enum TopicKind {
     /// Some records are tombstones.
     Compacted,
     /// The topic recognizes repeated records by a header (`dedup.key`), so the producer repeats every record
-    /// without an answer, and some that were acknowledged.
+    /// without a response, and some that were acknowledged.
     Keyed,
     /// The producer is not idempotent, and its timestamps are out of order.
     Tiered,
@@ -163,7 +163,7 @@ pub async fn produce(world: ClientWorld, plan: ProducerPlan, stop: Signal) {
         // producer is not expected.
         let acks = plan.acks;
         let idempotent = plan.idempotent && !keyed;
-        // Without idempotence the SDK does not repeat records that got no answer.
+        // Without idempotence the SDK does not repeat records that got no response.
         let sent = EventKind::Send { session, attempt, tp, acks, idempotent, once: true, key };
         world.recorder.record(&world.name, sent);
         let retry = keyed.then(|| KeyedRetry {

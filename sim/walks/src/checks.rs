@@ -217,7 +217,7 @@ impl World {
             let line = self.agree_on(command, true);
             self.trace.push(line);
         }
-        while !self.answers.is_empty() {
+        while !self.responses.is_empty() {
             let line = self.answer_arrives(0);
             self.trace.push(line);
         }

@@ -47,7 +47,7 @@ impl World {
     /// Responses are lost with the connections of a process. Its requests may still arrive.
     fn forget_answers_to(&mut self, id: BrokerId) {
         self.net.retain(|message| !matches!(message, Message::Answer { to, .. } if *to == id));
-        self.answers.retain(|(to, _)| *to != id);
+        self.responses.retain(|(to, _)| *to != id);
         self.nodes.values_mut().for_each(|node| {
             node.waiting.remove(&id);
         });

@@ -51,7 +51,7 @@ impl World {
             (w.image, World::image_moves),
             (w.tick, World::tick),
             (w.apply, World::apply_proposal),
-            (w.answer, World::alter_answer),
+            (w.response, World::alter_answer),
             (w.maintain, World::maintain),
             (w.crash, World::crash),
             (w.clean_stop, World::clean_stop),
@@ -230,9 +230,9 @@ impl World {
                     FetchDecision::Refused(_) => Some(FetchOutcome::Refused),
                 };
                 if let Some(outcome) = outcome.filter(|_| !is_gone) {
-                    let answer =
+                    let response =
                         FetchResponse { number: request.number, leader_epoch: leader.epoch(), outcome };
-                    self.net.push(Message::Answer { to: from, answer, records: vec![] });
+                    self.net.push(Message::Answer { to: from, response, records: vec![] });
                 }
                 self.carry_out(to, effects);
                 self.push_to(to, from, at_most);
@@ -243,16 +243,16 @@ impl World {
                 let (_, effects) = leader.follower_ack(&ack, now_ms);
                 self.carry_out(to, effects);
             }
-            Message::Answer { to, answer, records } => self.answered(to, answer, records),
+            Message::Answer { to, response, records } => self.answered(to, response, records),
         }
     }
 
-    fn answered(&mut self, id: BrokerId, answer: FetchResponse, records: Vec<Record>) {
+    fn answered(&mut self, id: BrokerId, response: FetchResponse, records: Vec<Record>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Position::Follower(follower) = &mut node.position else { return };
         let log = &node.log;
         let own_end = |epoch| log.end_of_epoch(epoch).map_or(Offset(log.start), |(_, end)| end);
-        let learned = match follower.answer(&answer, Offset(log.start), own_end) {
+        let learned = match follower.answer(&response, Offset(log.start), own_end) {
             Action::Ignore => {
                 self.stats.ignored += 1;
                 None
@@ -310,8 +310,8 @@ impl World {
         if !matches!(outcome, FetchOutcome::OffsetsOnly { .. }) {
             node.waiting.remove(&to);
         }
-        let answer = FetchResponse { number, leader_epoch, outcome };
-        self.net.push(Message::Answer { to, answer, records });
+        let response = FetchResponse { number, leader_epoch, outcome };
+        self.net.push(Message::Answer { to, response, records });
         true
     }
 
@@ -404,27 +404,27 @@ impl World {
                 Response::Rejected(rejection) => Err(rejection),
                 other => panic!("not an answer: {other:?}"),
             };
-            self.answers.push((*requester, answer));
+            self.responses.push((*requester, answer));
         }
         line
     }
 
     fn alter_answer(&mut self, dice: &mut Dice) -> Option<String> {
-        if self.answers.is_empty() {
+        if self.responses.is_empty() {
             return None;
         }
-        let index = dice.below(self.answers.len() as u64) as usize;
+        let index = dice.below(self.responses.len() as u64) as usize;
         Some(self.answer_arrives(index))
     }
 
     pub fn answer_arrives(&mut self, index: usize) -> String {
-        let (to, answer) = self.answers.remove(index);
+        let (to, response) = self.responses.remove(index);
         let now_ms = self.now_ms;
         if let Position::Leader(leader) = &mut self.node(to).position {
-            let effects = leader.alter_answer(answer.as_ref(), now_ms);
+            let effects = leader.alter_answer(response.as_ref(), now_ms);
             self.carry_out(to, effects);
         }
-        line(self.describes, format_args!("answer to {to}: {answer:?}"))
+        line(self.describes, format_args!("answer to {to}: {response:?}"))
     }
 
     /// A broker, or the controller for it, takes the next step that its state requires: start, register,

@@ -25,7 +25,7 @@ pub struct World {
     pub nodes: BTreeMap<BrokerId, Node>,
     pub net: Vec<Message>,
     pub proposals: Vec<Command>,
-    pub answers: Vec<(BrokerId, Result<Partition, Rejection>)>,
+    pub responses: Vec<(BrokerId, Result<Partition, Rejection>)>,
     pub committed: Committed,
     /// Set if a high watermark passed an offset that already had another value.
     pub broken: Option<String>,
@@ -80,7 +80,7 @@ pub enum Message {
     },
     Answer {
         to: BrokerId,
-        answer: FetchResponse,
+        response: FetchResponse,
         records: Vec<Record>,
     },
 }
@@ -179,7 +179,7 @@ impl World {
             nodes: BTreeMap::new(),
             net: vec![],
             proposals: vec![],
-            answers: vec![],
+            responses: vec![],
             committed: Committed::default(),
             broken: None,
             next_value: 0,

@@ -60,7 +60,7 @@ pub trait SchemaIdJudge {
     /// Whether this part of each record must name a schema, unless it is null.
     fn checks(&self, part: RecordPart) -> bool;
 
-    /// Accepts a schema for a part. The answer may be reused for later records of the batch.
+    /// Accepts a schema for a part. The response may be reused for later records of the batch.
     ///
     /// # Errors
     /// The reason for a refusal, which continues "record 3 …".

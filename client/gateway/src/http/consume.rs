@@ -1,5 +1,5 @@
 //! `GET /consume` and `GET /v1/topics/{topic}/records`: reads the records of one partition from an offset on.
-//! The gateway keeps no state between requests; the answer contains the next offset.
+//! The gateway keeps no state between requests; the response contains the next offset.
 
 use super::admission::Permit;
 use super::decompression;
@@ -18,7 +18,7 @@ use strandline_client::{ConsumerRecord, Isolation, OffsetSpec, Page, ReadOptions
 use strandline_limits::{Position, Reservation};
 use utoipa::{IntoParams, ToSchema};
 
-/// Default and maximum number of records in an answer.
+/// Default and maximum number of records in a response.
 const DEFAULT_MAX: usize = 100;
 const MOST: usize = 10_000;
 /// Bytes of record batches to fetch for one answer. A single larger batch exceeds it.
@@ -244,7 +244,7 @@ pub(super) fn page_bytes(app: &App, memory: &Reservation) -> u32 {
     memory.room().min(share).clamp(1, PAGE_BYTES) as u32
 }
 
-/// Decodes the records of a page. Those that do not fit into the answer are left for the next one.
+/// Decodes the records of a page. Those that do not fit into the response are left for the next one.
 async fn decode(app: &App, page: &mut Page) -> Result<Vec<DecodedRecord>, Problem> {
     let mut decoder = Decoder::new(app);
     let mut decoded = Vec::with_capacity(page.records.len());

@@ -336,11 +336,11 @@ pub(crate) async fn set_offsets(
             offsets.into_iter().map(|(tp, position)| (tp, position.offset)).collect();
         return Ok(Json(preview::move_group(&app.client().admin(), &group, &targets).await?).into_response());
     }
-    let answer = Offsets::of(offsets.iter().map(|(tp, position)| (tp, position.offset)));
+    let response = Offsets::of(offsets.iter().map(|(tp, position)| (tp, position.offset)));
     if !offsets.is_empty() {
         app.client().admin().set_group_offsets(&group, offsets).await?;
     }
-    Ok(Json(answer).into_response())
+    Ok(Json(response).into_response())
 }
 
 /// Join a group. The gateway runs a consumer for the client

@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: a retry of a request gets the answer to the first attempt.
+//! `Idempotency-Key`: a retry of a request gets the response to the first attempt.
 //!
 //! ```text
 //!            first ──► running ──┬── something was or may have been written ──► answer is kept and repeated
@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Maximum memory for answers.
+/// Maximum memory for responses.
 const MAX_BYTES: usize = 32 << 20;
 /// Estimated overhead of an entry, besides its key and answer.
 const ENTRY_BYTES: usize = 200;
@@ -51,8 +51,8 @@ pub(crate) struct CachedResponse {
 }
 
 impl CachedResponse {
-    pub(crate) fn new(status: StatusCode, answer: &impl Serialize) -> CachedResponse {
-        CachedResponse { status, json: serde_json::to_vec(answer).unwrap_or_default().into() }
+    pub(crate) fn new(status: StatusCode, response: &impl Serialize) -> CachedResponse {
+        CachedResponse { status, json: serde_json::to_vec(response).unwrap_or_default().into() }
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) type Digest = [u8; 32];
 type Shared = watch::Receiver<Option<Outcome>>;
 
 /// An idempotency key within its scope: the topic or path that it was used for, and the user. Users choose
-/// their keys independently, and nobody gets the answer to somebody else's request.
+/// their keys independently, and nobody gets the response to somebody else's request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     /// The user's principal; empty where callers are not checked.
@@ -91,7 +91,7 @@ pub(crate) struct IdempotencyCache {
 #[derive(Debug, Default)]
 struct Known {
     entries: HashMap<Key, Entry>,
-    /// The entries with an answer, numbered in the order of their answers.
+    /// The entries with a response, numbered in the order of their responses.
     done: BTreeMap<u64, (Instant, Key)>,
     next_number: u64,
     /// The users of the entries in `done`.
@@ -100,7 +100,7 @@ struct Known {
     evictions: Evictions,
 }
 
-/// One user's entries with an answer.
+/// One user's entries with a response.
 #[derive(Debug, Default)]
 struct UserEntries {
     /// Their numbers, ascending.
@@ -145,7 +145,7 @@ struct Entry {
 enum Lookup {
     /// The key is new: carry out the request and report its outcome with the ticket.
     First(OutcomeTicket),
-    /// The key is known: the receiver yields the answer, as soon as there is one.
+    /// The key is known: the receiver yields the response, as soon as there is one.
     Again(Shared),
     /// The key was used for a different request.
     Conflict,
@@ -156,7 +156,7 @@ enum Lookup {
 #[derive(Debug)]
 struct OutcomeTicket {
     key: Key,
-    answer: watch::Sender<Option<Outcome>>,
+    response: watch::Sender<Option<Outcome>>,
 }
 
 impl IdempotencyCache {
@@ -170,7 +170,7 @@ impl IdempotencyCache {
         self
     }
 
-    /// The number of answers that were dropped within their window.
+    /// The number of responses that were dropped within their window.
     pub(crate) fn evicted(&self) -> u64 {
         self.known.lock().evictions.total
     }
@@ -184,11 +184,11 @@ impl IdempotencyCache {
                 false => Lookup::Conflict,
             };
         }
-        let (answer, outcome) = watch::channel(None);
+        let (response, outcome) = watch::channel(None);
         let bytes = ENTRY_BYTES + 2 * key.key.len();
         known.bytes += bytes;
         known.entries.insert(key.clone(), Entry { digest, outcome, bytes });
-        Lookup::First(OutcomeTicket { key, answer })
+        Lookup::First(OutcomeTicket { key, response })
     }
 
     /// Stores the outcome of the first request for waiting and later retries.
@@ -216,12 +216,12 @@ impl IdempotencyCache {
         } else {
             known.remove(&ticket.key);
         }
-        ticket.answer.send_replace(Some(outcome));
+        ticket.response.send_replace(Some(outcome));
     }
 }
 
 impl Known {
-    /// Notes that an entry has got an answer of `bytes`.
+    /// Notes that an entry has got a response of `bytes`.
     fn keep(&mut self, key: &Key, bytes: usize, now: Instant) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         entry.bytes += bytes;
@@ -233,7 +233,7 @@ impl Known {
         self.next_number += 1;
     }
 
-    /// Removes the answers whose window has ended. At a limit, it then evicts answers of the user that uses most of it.
+    /// Removes the responses whose window has ended. At a limit, it then evicts answers of the user that uses most of it.
     fn forget(&mut self, now: Instant, window: Duration, max_keys: usize) {
         while let Some((_, (at, key))) = self.done.first_key_value()
             && now.saturating_duration_since(*at) >= window
@@ -297,7 +297,7 @@ pub(crate) fn digest_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest
 }
 
 /// Carries out a request once per key. The work continues if the client disconnects, because a retry must get
-/// its answer.
+/// its response.
 pub(crate) async fn once(
     cache: Arc<IdempotencyCache>,
     key: Key,
@@ -349,7 +349,7 @@ where
     let digest = digest_of(request_itself.into_iter().chain(of_event));
     let handled = handle(uri, request);
     let work =
-        async move { handled.await.map(|(status, Json(answer))| CachedResponse::new(status, &answer)) };
+        async move { handled.await.map(|(status, Json(response))| CachedResponse::new(status, &response)) };
     once(app.idempotency.clone(), key, digest, access::for_caller(work)).await.into_response()
 }
 
@@ -382,15 +382,15 @@ mod tests {
         Ok(CachedResponse { status: StatusCode::OK, json: json.into() })
     }
 
-    fn first(answers: &IdempotencyCache, name: &str) -> OutcomeTicket {
-        match answers.begin(key(name), [1; 32]) {
+    fn first(responses: &IdempotencyCache, name: &str) -> OutcomeTicket {
+        match responses.begin(key(name), [1; 32]) {
             Lookup::First(ticket) => ticket,
             _ => panic!("{name} is known"),
         }
     }
 
-    async fn again(answers: &IdempotencyCache, name: &str) -> Outcome {
-        match answers.begin(key(name), [1; 32]) {
+    async fn again(responses: &IdempotencyCache, name: &str) -> Outcome {
+        match responses.begin(key(name), [1; 32]) {
             Lookup::Again(outcome) => first_answer(outcome).await,
             _ => panic!("{name} is not known"),
         }
@@ -402,101 +402,101 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_retry_gets_the_first_answer_even_if_the_first_request_is_still_running() {
-        let answers = IdempotencyCache::new(WINDOW, 10);
-        let ticket = first(&answers, "a");
-        let Lookup::Again(waiting) = answers.begin(key("a"), [1; 32]) else { panic!("it runs") };
-        assert!(matches!(answers.begin(key("a"), [2; 32]), Lookup::Conflict));
-        answers.finish(ticket, told("1"));
+        let responses = IdempotencyCache::new(WINDOW, 10);
+        let ticket = first(&responses, "a");
+        let Lookup::Again(waiting) = responses.begin(key("a"), [1; 32]) else { panic!("it runs") };
+        assert!(matches!(responses.begin(key("a"), [2; 32]), Lookup::Conflict));
+        responses.finish(ticket, told("1"));
         assert_eq!(first_answer(waiting).await.unwrap().json, "1");
-        assert_eq!(again(&answers, "a").await.unwrap().json, "1");
-        assert!(matches!(answers.begin(key("a"), [2; 32]), Lookup::Conflict));
+        assert_eq!(again(&responses, "a").await.unwrap().json, "1");
+        assert!(matches!(responses.begin(key("a"), [2; 32]), Lookup::Conflict));
         tokio::time::advance(WINDOW).await;
-        first(&answers, "a");
+        first(&responses, "a");
     }
 
     #[tokio::test(start_paused = true)]
     async fn users_do_not_share_their_keys() {
-        let answers = IdempotencyCache::new(WINDOW, 10);
+        let responses = IdempotencyCache::new(WINDOW, 10);
         for caller in ["User:ann", "User:ben"] {
             let own = Key { caller: caller.into(), ..key("order-1") };
-            let Lookup::First(ticket) = answers.begin(own.clone(), [1; 32]) else {
+            let Lookup::First(ticket) = responses.begin(own.clone(), [1; 32]) else {
                 panic!("{caller} is new")
             };
-            answers.finish(ticket, told(caller));
-            let Lookup::Again(outcome) = answers.begin(own, [1; 32]) else { panic!("{caller} is known") };
+            responses.finish(ticket, told(caller));
+            let Lookup::Again(outcome) = responses.begin(own, [1; 32]) else { panic!("{caller} is known") };
             assert_eq!(first_answer(outcome).await.unwrap().json, caller);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_retry_is_carried_out_only_if_the_first_request_certainly_had_no_effect() {
-        let answers = IdempotencyCache::new(WINDOW, 10);
-        answers.finish(first(&answers, "a"), failed(false));
-        answers.finish(first(&answers, "a"), failed(true));
-        assert!(again(&answers, "a").await.unwrap_err().is_in_doubt());
-        drop(first(&answers, "broken off"));
-        assert!(again(&answers, "broken off").await.unwrap_err().is_in_doubt());
+        let responses = IdempotencyCache::new(WINDOW, 10);
+        responses.finish(first(&responses, "a"), failed(false));
+        responses.finish(first(&responses, "a"), failed(true));
+        assert!(again(&responses, "a").await.unwrap_err().is_in_doubt());
+        drop(first(&responses, "broken off"));
+        assert!(again(&responses, "broken off").await.unwrap_err().is_in_doubt());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_partly_written_request_is_not_repeated() {
-        let answers = IdempotencyCache::new(WINDOW, 10);
+        let responses = IdempotencyCache::new(WINDOW, 10);
         let partly = Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "partly-written", "1 of 2");
-        answers.finish(first(&answers, "a"), Err(partly.may_have_happened(true)));
-        assert_eq!(again(&answers, "a").await.unwrap_err().status(), StatusCode::PAYLOAD_TOO_LARGE);
+        responses.finish(first(&responses, "a"), Err(partly.may_have_happened(true)));
+        assert_eq!(again(&responses, "a").await.unwrap_err().status(), StatusCode::PAYLOAD_TOO_LARGE);
     }
 
     #[tokio::test(start_paused = true)]
     async fn kept_problems_count_towards_the_memory_limit() {
-        let answers = IdempotencyCache::new(WINDOW, 1_000_000);
+        let responses = IdempotencyCache::new(WINDOW, 1_000_000);
         for number in 0..100 {
-            let ticket = first(&answers, &number.to_string());
+            let ticket = first(&responses, &number.to_string());
             let results = vec!["a result of one event"; MAX_PROBLEM / 20];
             let problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y").with("results", results);
-            answers.finish(ticket, Err(problem.may_have_happened(true)));
+            responses.finish(ticket, Err(problem.may_have_happened(true)));
         }
-        assert!(answers.known.lock().bytes < 100_000);
-        let first = again(&answers, "0").await.unwrap_err();
+        assert!(responses.known.lock().bytes < 100_000);
+        let first = again(&responses, "0").await.unwrap_err();
         assert!(first.is_in_doubt() && first.to_value().get("results").is_none());
         let short = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y".repeat(50_000));
         for number in 100..400 {
-            answers.finish(
-                self::first(&answers, &number.to_string()),
+            responses.finish(
+                self::first(&responses, &number.to_string()),
                 Err(short.clone().may_have_happened(true)),
             );
-            assert!(answers.known.lock().bytes <= MAX_BYTES);
+            assert!(responses.known.lock().bytes <= MAX_BYTES);
         }
-        assert!(again(&answers, "399").await.is_err() && answers.known.lock().entries.len() < 200);
+        assert!(again(&responses, "399").await.is_err() && responses.known.lock().entries.len() < 200);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_user_with_many_or_large_answers_evicts_only_its_own() {
-        let answers = IdempotencyCache::new(WINDOW, 100);
-        answers.finish(first(&answers, "modest"), told("1"));
+        let responses = IdempotencyCache::new(WINDOW, 100);
+        responses.finish(first(&responses, "modest"), told("1"));
         for (number, bytes) in (0..1000).map(|number| (number, if number < 900 { 1 } else { 1 << 20 })) {
             let own = Key { caller: "User:bulk".into(), ..key(&number.to_string()) };
-            let Lookup::First(ticket) = answers.begin(own, [1; 32]) else { panic!("{number} is new") };
-            answers.finish(ticket, told(vec![0; bytes]));
+            let Lookup::First(ticket) = responses.begin(own, [1; 32]) else { panic!("{number} is new") };
+            responses.finish(ticket, told(vec![0; bytes]));
         }
-        assert!(answers.evicted() > 900);
-        assert_eq!(again(&answers, "modest").await.unwrap().json, "1");
+        assert!(responses.evicted() > 900);
+        assert_eq!(again(&responses, "modest").await.unwrap().json, "1");
         tokio::time::advance(WINDOW).await;
-        first(&answers, "modest");
-        assert!(answers.known.lock().by_user.is_empty());
+        first(&responses, "modest");
+        assert!(responses.known.lock().by_user.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_oldest_answers_are_dropped_first() {
-        let answers = IdempotencyCache::new(WINDOW, 2);
+        let responses = IdempotencyCache::new(WINDOW, 2);
         for name in ["a", "b", "c"] {
-            answers.finish(first(&answers, name), told("1"));
+            responses.finish(first(&responses, name), told("1"));
         }
-        assert_eq!(answers.evicted(), 1);
-        assert!(again(&answers, "c").await.is_ok());
-        first(&answers, "a");
-        assert_eq!(answers.known.lock().entries.len(), 2);
-        answers.finish(first(&answers, "large"), told(vec![0; MAX_BYTES]));
-        first(&answers, "next");
-        assert!(answers.known.lock().bytes < 1000, "{}", answers.known.lock().bytes);
+        assert_eq!(responses.evicted(), 1);
+        assert!(again(&responses, "c").await.is_ok());
+        first(&responses, "a");
+        assert_eq!(responses.known.lock().entries.len(), 2);
+        responses.finish(first(&responses, "large"), told(vec![0; MAX_BYTES]));
+        first(&responses, "next");
+        assert!(responses.known.lock().bytes < 1000, "{}", responses.known.lock().bytes);
     }
 }

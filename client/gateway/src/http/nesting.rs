@@ -1,11 +1,11 @@
-//! Checks for JSON that is valid but that many parsers reject. Embedded in an answer, it would make the whole
+//! Checks for JSON that is valid but that many parsers reject. Embedded in a response, it would make the whole
 //! answer unreadable, so it is returned as text instead. Pure.
 
 /// Maximum nesting depth that is returned as JSON. `jq` accepts 256 levels, Python about 1 000, serde_json
-/// 128; the answer adds a few more levels.
+/// 128; the response adds a few more levels.
 const MOST: usize = 100;
 
-/// Whether common parsers accept an answer that contains this valid JSON.
+/// Whether common parsers accept a response that contains this valid JSON.
 pub fn is_readable(json: &[u8]) -> bool {
     !is_too_deep(json) && !has_half_a_pair(json)
 }

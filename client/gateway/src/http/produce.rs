@@ -6,7 +6,7 @@
 //! ```
 //!
 //! If any event of a request is invalid, the whole request is refused before anything is written. Later
-//! failures, and rejections by an extension, affect single records; the answer is then a problem whose `results`
+//! failures, and rejections by an extension, affect single records; the response is then a problem whose `results`
 //! has the outcome of each record. With `?atomic=true` they fail the whole request ([`atomic`]).
 
 use super::access;

@@ -92,7 +92,7 @@ impl Account {
             }
             Ok(Turn::Refused(debt)) => return Err(over_quota(&self.owner, debt)),
             Err(error) => {
-                // A quota protects the cluster, not the data: without an answer the caller is served.
+                // A quota protects the cluster, not the data: without a response the caller is served.
                 tracing::debug!(%principal, %error, "the quota of a caller is unknown");
                 // A node of an older release may hold the caller back for longer than this gateway waits.
                 if error.may_have_happened() {

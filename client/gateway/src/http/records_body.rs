@@ -150,10 +150,10 @@ pub(super) struct Encoded {
 }
 
 /// Encodes the body of a response.
-pub(super) fn json(answer: &impl Serialize) -> Encoded {
+pub(super) fn json(response: &impl Serialize) -> Encoded {
     let mut json = Vec::with_capacity(128);
     DEFERRED.set(Some(Deferred::default()));
-    let written = answer.serialize(&mut serde_json::Serializer::with_formatter(&mut json, Marking));
+    let written = response.serialize(&mut serde_json::Serializer::with_formatter(&mut json, Marking));
     let deferred = DEFERRED.take().unwrap_or_default();
     written.expect("responses have only texts as names");
     // The budget counts the length.
@@ -247,14 +247,14 @@ mod tests {
         let text = "€\"\n\u{1}\\ÿ😀".repeat(20_000);
         let document = serde_json::to_string(&text).unwrap();
         let [first, bytes, raw] = [&filler, &text, &document].map(|text| Bytes::from(text.clone()));
-        let answer = (
+        let response = (
             Field(&first, Form::Text, &filler),
             Field(&bytes, Form::Text, &text),
             Base64(&bytes),
             Field(&raw, Form::Json, &text),
         );
-        let mut encoded = json(&answer);
-        let expected = serde_json::to_vec(&answer).unwrap();
+        let mut encoded = json(&response);
+        let expected = serde_json::to_vec(&response).unwrap();
         assert_eq!((encoded.sections.len(), encoded.len()), (7, expected.len()));
         let pieces: Vec<Bytes> = std::iter::from_fn(|| encoded.next_piece()).collect();
         assert!(pieces.concat() == expected);

@@ -1,4 +1,4 @@
-//! Queries the cluster and updates the cluster view. The loops are independent, so a late answer delays only
+//! Queries the cluster and updates the cluster view. The loops are independent, so a late response delays only
 //! the next query of its kind.
 
 use super::Live;
@@ -75,7 +75,7 @@ async fn poll_nodes(live: &Live) {
         times.tick().await;
         let Some(known) = read(live, ClusterView::addresses) else { return };
         // If no node is known or none of them answers, try the bootstrap addresses.
-        let answers = stream::iter(known.clone())
+        let responses = stream::iter(known.clone())
             .map(|(id, address)| {
                 let admin = &admin;
                 async move { (id, view(admin.node_view(&address, false, NODE_TIMEOUT).await)) }
@@ -84,15 +84,15 @@ async fn poll_nodes(live: &Live) {
             .collect::<BTreeMap<u64, _>>()
             .await;
         let mut others = Vec::new();
-        if answers.values().all(Result::is_err) {
+        if responses.values().all(Result::is_err) {
             for address in bootstrap.iter().filter(|address| !known.values().any(|a| a == &***address)) {
                 others.extend(admin.node_view(address, false, NODE_TIMEOUT).await.ok());
             }
         }
         let newest =
-            answers.iter().filter_map(|(id, answer)| Some((answer.as_ref().ok()?.metadata_index, *id)));
+            responses.iter().filter_map(|(id, response)| Some((response.as_ref().ok()?.metadata_index, *id)));
         let source = newest.max().and_then(|(_, id)| known.get(&id).cloned());
-        publish_change(live, |cluster| cluster.apply_node_views(live.client.now_ms(), answers, others));
+        publish_change(live, |cluster| cluster.apply_node_views(live.client.now_ms(), responses, others));
         let stale = read(live, ClusterView::topics_are_stale).unwrap_or(false);
         let source = source.or_else(|| bootstrap.first().map(|address| address.to_string()));
         if let Some(address) = source.filter(|_| stale)
@@ -106,8 +106,8 @@ async fn poll_nodes(live: &Live) {
     }
 }
 
-fn view(answer: strandline_client::Result<NodeView>) -> Result<NodeView, NodeError> {
-    answer.map_err(|error| NodeError {
+fn view(response: strandline_client::Result<NodeView>) -> Result<NodeView, NodeError> {
+    response.map_err(|error| NodeError {
         timed_out: matches!(error.kind(), ErrorKind::TimedOut),
         error: error.message().to_owned(),
     })

@@ -15,7 +15,7 @@ pub(crate) struct Meters {
     http_in: AtomicU64,
     http_out: AtomicU64,
     pub(crate) http: HttpMeters,
-    /// Time from the admission of a write to its answer.
+    /// Time from the admission of a write to its response.
     pub(crate) produce: Latency,
 }
 

@@ -14,12 +14,12 @@ const STATUSES: [&str; 5] = ["2xx", "3xx", "4xx", "429", "5xx"];
 #[derive(Debug)]
 struct Route {
     took: Histogram,
-    answers: [Counter; STATUSES.len()],
+    responses: [Counter; STATUSES.len()],
 }
 
 impl Default for Route {
     fn default() -> Self {
-        Route { took: Histogram::new(LATENCY), answers: Default::default() }
+        Route { took: Histogram::new(LATENCY), responses: Default::default() }
     }
 }
 
@@ -71,7 +71,7 @@ impl HttpMeters {
     pub(crate) fn count(&self, taken: &AnsweredRequest<'_>) {
         let route = self.route(name_of(taken.method), taken.route.unwrap_or("none"));
         route.took.record(taken.took);
-        route.answers[status_of(taken.status)].inc();
+        route.responses[status_of(taken.status)].inc();
         self.received.add(taken.bytes.0);
         self.sent.add(taken.bytes.1);
     }
@@ -87,7 +87,8 @@ impl HttpMeters {
     pub(super) fn gather(&self, page: &mut Page) {
         for ((method, template), route) in &*self.routes.read() {
             page.family(&HTTP_DURATION).add(Labels::new(&[method, template]), route.took.reading());
-            for (status, count) in STATUSES.iter().zip(&route.answers).filter(|(_, count)| count.get() > 0) {
+            for (status, count) in STATUSES.iter().zip(&route.responses).filter(|(_, count)| count.get() > 0)
+            {
                 page.add(&HTTP_REQUESTS, &[method, template, status], count.get());
             }
         }

@@ -22,7 +22,7 @@ use std::ops::Range;
 
 /// Maximum number of intervals in a series: a day of minutes, or five years of days.
 const MAX_INTERVALS: usize = 2_000;
-/// Maximum number of groups times intervals in an answer.
+/// Maximum number of groups times intervals in a response.
 const MAX_POINTS: usize = 20_000;
 /// Number of intervals up to which [`Spacing::Automatic`] prefers a shorter one.
 const AUTOMATIC_INTERVALS: usize = 200;
@@ -54,12 +54,12 @@ pub(crate) struct Question {
     pub(crate) compare: bool,
 }
 
-/// Why a question has no answer.
+/// Why a question has no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unanswered {
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The answer would be too large.
+    /// The response would be too large.
     #[error(
         "with interval={} the response has more than {MAX_INTERVALS} intervals or {MAX_POINTS} points (groups times \
          intervals)",
@@ -92,7 +92,7 @@ struct Period {
 #[derive(Debug, Default)]
 struct Findings {
     interval: Option<Interval>,
-    /// The groups in the order of the answer.
+    /// The groups in the order of the response.
     keys: Vec<GroupKey>,
     now: Period,
     before: Option<Period>,
@@ -187,7 +187,7 @@ impl Question {
         Unanswered::TooManyPoints { asked, fitting: self.fitting(extent, most) }
     }
 
-    /// Whether the totals follow from the points, and the answer is small enough whatever the groups are.
+    /// Whether the totals follow from the points, and the response is small enough whatever the groups are.
     fn needs_points_only(&self, found: &Findings) -> bool {
         let SeriesQuery { by_client, by_metric, top, distinct_clients, percentiles, .. } = self.query;
         let groups = if by_client || by_metric { top.map(|(count, _)| count) } else { Some(1) };
@@ -207,7 +207,7 @@ impl Question {
         Ok(())
     }
 
-    /// Queries the totals first. They decide the groups, and so the size of the answer.
+    /// Queries the totals first. They decide the groups, and so the size of the response.
     async fn fill(
         &self,
         store: &dyn Store,
@@ -239,7 +239,7 @@ impl Question {
         Ok(())
     }
 
-    /// The groups of the answer, each with one point.
+    /// The groups of the response, each with one point.
     async fn totals(&self, store: &dyn Store, edges_ms: Vec<i64>) -> Result<Vec<Series>, StoreError> {
         let SeriesQuery { tenant, client, metric, by_client, by_metric, .. } = self.query.clone();
         let is_plain = self.query.top.is_none() && !self.query.distinct_clients && !self.query.percentiles;

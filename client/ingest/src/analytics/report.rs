@@ -1,4 +1,4 @@
-//! The answer of `GET /api/aggregations`. Members that a request does not ask for are absent.
+//! The response of `GET /api/aggregations`. Members that a request does not ask for are absent.
 
 use super::{Findings, Period, Question};
 use crate::normalise::Amount;
@@ -110,7 +110,7 @@ pub(super) struct Figures {
     pub(super) percentiles: Option<BTreeMap<String, Option<f64>>>,
 }
 
-/// Name of a percentile in answers.
+/// Name of a percentile in responses.
 pub(super) fn percentile_name(percent: f64) -> String {
     format!("p{percent}")
 }

@@ -83,27 +83,27 @@ async fn open_ends_take_the_range_of_the_data_and_empty_intervals_are_present() 
     let fixture = Fixture::new().await;
     let mut question = in_berlin(Some(Interval::Day), "", "");
     question.query.distinct_clients = true;
-    let answer = fixture.json(&question).await;
+    let response = fixture.json(&question).await;
     let period =
         json!({ "startDate": "2024-03-28T00:00:00.000+01:00", "endDate": "2024-04-03T23:59:59.999+02:00" });
-    assert_eq!(answer["period"], period);
-    let group = &answer["aggregations"][0];
+    assert_eq!(response["period"], period);
+    let group = &response["aggregations"][0];
     assert_eq!(column(&group["points"], "/count"), json!([1, 1, 0, 3, 1, 0, 1]));
     assert_eq!(column(&group["points"], "/distinctClients"), json!([1, 1, 0, 2, 1, 0, 1]));
     assert_eq!((&group["count"], &group["distinctClients"]), (&json!(7), &json!(4)));
 
     question.query.client = Some("big".into());
     question.spacing = Some(Spacing::Automatic);
-    let answer = fixture.json(&question).await;
-    assert_eq!(answer["interval"], "minute");
+    let response = fixture.json(&question).await;
+    assert_eq!(response["interval"], "minute");
     assert_eq!(
-        column(&answer["aggregations"][0]["points"], "/start"),
+        column(&response["aggregations"][0]["points"], "/start"),
         json!(["2024-03-31T14:00:00.000+02:00"])
     );
     question.query.client = Some("nobody".into());
     question.compare = true;
-    let answer = fixture.json(&question).await;
-    assert_eq!((answer.get("period"), &answer["aggregations"][0]["points"]), (None, &json!([])));
+    let response = fixture.json(&question).await;
+    assert_eq!((response.get("period"), &response["aggregations"][0]["points"]), (None, &json!([])));
 }
 
 #[tokio::test]
@@ -118,10 +118,10 @@ async fn the_top_groups_are_compared_with_their_own_past() {
             (None, json!(["=cmd", "big", "old", "small"]), json!([1, 0, 100, 0])),
         ] {
             question.query.top = top;
-            let answer = fixture.json(&question).await;
-            assert_eq!(answer["previousPeriod"]["startDate"], "2024-03-28T00:00:00.000+01:00");
-            assert_eq!(column(&answer["aggregations"], "/clientId"), clients);
-            assert_eq!(column(&answer["aggregations"], "/previous/sum"), before);
+            let response = fixture.json(&question).await;
+            assert_eq!(response["previousPeriod"]["startDate"], "2024-03-28T00:00:00.000+01:00");
+            assert_eq!(column(&response["aggregations"], "/clientId"), clients);
+            assert_eq!(column(&response["aggregations"], "/previous/sum"), before);
         }
     }
 }
@@ -130,11 +130,11 @@ async fn the_top_groups_are_compared_with_their_own_past() {
 async fn percentiles_keep_their_stated_error() {
     let mut question = Question { percentiles: vec![0.0, 50.0, 100.0], ..Question::default() };
     question.query.percentiles = true;
-    let answer = Fixture::new().await.json(&question).await;
+    let response = Fixture::new().await.json(&question).await;
     for (name, exact) in [("p0", -2.5), ("p50", 3.0), ("p100", 1000.0)] {
-        let found = answer["aggregations"][0]["percentiles"][name].as_f64().unwrap();
+        let found = response["aggregations"][0]["percentiles"][name].as_f64().unwrap();
         assert!(
-            (found / exact - 1.0).abs() <= answer["percentileError"].as_f64().unwrap(),
+            (found / exact - 1.0).abs() <= response["percentileError"].as_f64().unwrap(),
             "{name}: {found}"
         );
     }

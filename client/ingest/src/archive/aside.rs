@@ -12,9 +12,9 @@ pub(super) async fn aside<T: Send + 'static>(
 ) -> Result<T, ArchiveError> {
     static TURNS: Semaphore = Semaphore::const_new(MAX_THREADS);
     let turn = TURNS.acquire().await.expect("the semaphore is never closed");
-    let (answer, answered) = oneshot::channel();
+    let (response, answered) = oneshot::channel();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || {
-        let _ = answer.send(job());
+        let _ = response.send(job());
         drop(turn);
     });
     let thread = std::thread::Builder::new().name("ingest-archive".into()).spawn(work);

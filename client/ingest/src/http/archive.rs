@@ -20,7 +20,7 @@ use strandline_gateway::http::extract::{ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// Maximum number of files in an answer.
+/// Maximum number of files in a response.
 const MAX_LIMIT: u32 = 200;
 /// Number of downloads that the process holds in memory.
 const MAX_DOWNLOADS: usize = 4;

@@ -27,7 +27,7 @@ use strandline_gateway::http::logs::{LogsExported, in_any_encoding};
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// An event in an answer.
+/// An event in a response.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = IngestedEvent)]
 #[serde(rename_all = "camelCase")]
@@ -414,8 +414,8 @@ async fn ingest_logs(
         }
         _ => return Ok(Json(LogsExported::default())),
     }
-    let (_, Json(answer)) = ingest_and_wait(app.clone(), mounted, submission, request).await?;
-    let rejected = answer.results.into_iter().filter(|result| result.status == Status::Rejected.name());
+    let (_, Json(response)) = ingest_and_wait(app.clone(), mounted, submission, request).await?;
+    let rejected = response.results.into_iter().filter(|result| result.status == Status::Rejected.name());
     Ok(Json(LogsExported::rejecting(rejected.filter_map(|result| result.reason))))
 }
 
@@ -557,7 +557,7 @@ struct Submission {
 }
 
 impl Submission {
-    /// Checks the caller's right. That must happen before it gets the answer to an earlier request.
+    /// Checks the caller's right. That must happen before it gets the response to an earlier request.
     async fn check(app: &AppState, mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
         let ingest = pipeline(mounted)?;
         let columns = ["clientColumn", "metricColumn", "amountColumn", "timeColumn"];

@@ -15,7 +15,7 @@ use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// Maximum number of events in an answer.
+/// Maximum number of events in a response.
 const MAX_LIMIT: u32 = 1_000;
 /// Maximum number of events to skip, because each is read all the same. To go further back, clients use
 /// `before`.

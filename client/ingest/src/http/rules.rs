@@ -19,7 +19,7 @@ use strandline_gateway::http::problem::Problem;
 use tokio::sync::Semaphore;
 use utoipa::{IntoParams, ToSchema};
 
-/// Default and maximum number of revisions in an answer.
+/// Default and maximum number of revisions in a response.
 const PAGE: usize = 20;
 const MAX_PAGE: usize = 100;
 /// Number of dry runs at once. Each holds its events in memory.
@@ -108,9 +108,9 @@ pub(super) async fn current(mounted: Mounted, _request: ReadRequest) -> Result<J
     let follower = &pipeline(&mounted)?.cluster_rules;
     let history = follower.history().await?;
     let before = history.document(history.newest().saturating_sub(1));
-    let answer = Answer::new(history.get(history.newest()), &before, follower.newest_of(&history));
+    let response = Answer::new(history.get(history.newest()), &before, follower.newest_of(&history));
     let state = follower.state();
-    Ok(Json(Answer { warning: state.error.or(state.warning), ..answer }))
+    Ok(Json(Answer { warning: state.error.or(state.warning), ..response }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -232,7 +232,7 @@ impl Request {
 pub(super) async fn change(mounted: Mounted, request: WriteRequest) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
     let caller = Requester::current()?;
-    // The answer has the whole document.
+    // The response has the whole document.
     caller.require(Right::Topic(AclOperation::Read, RULES)).await?;
     let body: Request = request.json()?;
     if body.base.is_none() && !body.merge {

@@ -247,7 +247,7 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
     let hint = (version < RulesVersion::LATEST).then(|| outdated(version));
     let rules_version = version.number();
     let tenant = tenant.map(Tenant::to_string);
-    let answer = Answer {
+    let response = Answer {
         status,
         store,
         tenant,
@@ -262,7 +262,7 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         rules: Some(rules),
         hint,
     };
-    Ok(Json(if scope.is_operator { answer } else { answer.for_tenant() }))
+    Ok(Json(if scope.is_operator { response } else { response.for_tenant() }))
 }
 
 impl Answer {

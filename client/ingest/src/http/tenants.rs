@@ -1,4 +1,4 @@
-//! `GET /api/tenants`, and the answers to requests that exceed a tenant's limits.
+//! `GET /api/tenants`, and the responses to requests that exceed a tenant's limits.
 
 use super::parameters::Parameters;
 use super::scope::scope;
@@ -14,7 +14,7 @@ use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// Maximum number of tenants in an answer.
+/// Maximum number of tenants in a response.
 const MAX_LIMIT: u32 = 1_000;
 
 /// Tenants by name, after `default`.

@@ -20,9 +20,9 @@ use strandline_gateway::http::extract::{PathParams, ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// Maximum number of messages in an answer.
+/// Maximum number of messages in a response.
 const MAX_LIMIT: u32 = 1_000;
-/// Time after which an answer is given without the backlog, because a partition may have no leader.
+/// Time after which a response is given without the backlog, because a partition may have no leader.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The webhooks of the rules.

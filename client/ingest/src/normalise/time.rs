@@ -380,7 +380,7 @@ fn dashed(text: &str) -> String {
     }
 }
 
-/// Formats a time as in answers and canonical forms: `2024-01-15T10:30:00.000Z`.
+/// Formats a time as in responses and canonical forms: `2024-01-15T10:30:00.000Z`.
 pub fn format_time(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
         Ok(time) => format!("{time:.3}"),

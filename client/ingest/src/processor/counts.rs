@@ -43,9 +43,9 @@ impl Counts {
         &self,
         batches: &[Batch],
         took: Duration,
-        answer: &Result<Vec<(Source, i64)>, StoreError>,
+        response: &Result<Vec<(Source, i64)>, StoreError>,
     ) {
-        match answer {
+        match response {
             Ok(_) => {
                 self.store_write.record(took);
                 for batch in batches {

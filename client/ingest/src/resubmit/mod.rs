@@ -53,7 +53,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Name of the outcome in answers.
+    /// Name of the outcome in responses.
     pub fn name(&self) -> &'static str {
         match self {
             Outcome::Resubmitted(_) => "resubmitted",

@@ -170,11 +170,11 @@ impl SchemaChecks {
                 None => Ok(resolved),
             }
         });
-        let answer = tokio::time::timeout(TIMEOUT, usable).await;
-        let answer = answer.map_err(|_| {
+        let response = tokio::time::timeout(TIMEOUT, usable).await;
+        let response = response.map_err(|_| {
             unchecked(format!("no response within {TIMEOUT:?}, from the registry or from a busy gateway"))
         })?;
-        let resolved = answer.map_err(unchecked)?;
+        let resolved = response.map_err(unchecked)?;
         let mut slot = cached.schema.lock();
         if slot.as_ref().is_none_or(|(_, other)| *other <= asked) {
             *slot = Some((resolved.clone(), asked));

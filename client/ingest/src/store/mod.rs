@@ -234,7 +234,7 @@ pub struct Batch {
     pub writes: Vec<Write>,
 }
 
-/// Error of a store. Nothing was changed, unless the answer to a commit was lost; a retry finds out.
+/// Error of a store. Nothing was changed, unless the response to a commit was lost; a retry finds out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The operation failed and may work when retried. If it keeps failing while other writes succeed, the
@@ -247,10 +247,10 @@ pub enum StoreError {
     /// The operation timed out. A smaller one may succeed.
     #[error("the store did not respond within {0:?}")]
     Late(Duration),
-    /// The answer would have more than [`MAX_GROUPS`] groups.
+    /// The response would have more than [`MAX_GROUPS`] groups.
     #[error("the response has more than {MAX_GROUPS} groups")]
     TooManyGroups,
-    /// The answer would have more than [`MAX_POINTS`] points.
+    /// The response would have more than [`MAX_POINTS`] points.
     #[error("the response has more than {MAX_POINTS} points (groups times intervals)")]
     TooManyPoints,
     /// An edge of a range cuts a minute whose events have expired, so only whole minutes can be aggregated.
@@ -308,7 +308,7 @@ pub trait Store: Send + Sync + 'static {
     /// those of events that it already had. All others are now the rows of their events.
     async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError>;
 
-    /// Merges a bounded number of a tenant's newest events into the aggregates that are kept for ever. No answer
+    /// Merges a bounded number of a tenant's newest events into the aggregates that are kept for ever. No response
     /// changes by it, and [`apply`](Self::apply) does it whenever enough events have gathered.
     async fn merge(&self, tenant: Tenant) -> Result<(), StoreError>;
 

@@ -1,4 +1,4 @@
-//! Questions to a store, and their answers.
+//! Questions to a store, and their responses.
 
 use super::{Amount, Bucket, EventId, Sketch, Source, Status, Tenant};
 use std::collections::BTreeMap;

@@ -17,8 +17,8 @@ pub(super) async fn run_aside<T: Send + 'static>(
     name: &str,
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let (answer, answered) = oneshot::channel();
-    spawn(name, Box::new(move || _ = answer.send(job())))?;
+    let (response, answered) = oneshot::channel();
+    spawn(name, Box::new(move || _ = response.send(job())))?;
     answered.await.map_err(|_| StoreError::Unavailable(format!("{name} panicked")))?
 }
 
@@ -67,11 +67,11 @@ impl Worker {
         &self,
         job: impl FnOnce(&mut Connection) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let job: Job = Box::new(move |connection| {
             // Skip the job if its caller has stopped waiting.
-            if !answer.is_closed() {
-                let _ = answer.send(job(connection));
+            if !response.is_closed() {
+                let _ = response.send(job(connection));
             }
         });
         let all = async {

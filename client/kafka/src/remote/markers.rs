@@ -124,10 +124,10 @@ mod tests {
 
     #[test]
     fn an_answer_of_kafka_2_0_is_read_and_a_cut_one_refused() {
-        let answer = b"\0\0\0\x01\x40\0\0\0\0\0\0\x05\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x03\0\x34";
-        assert_eq!(decode_v0(Bytes::from_static(answer)), Some(vec![(Bytes::from_static(b"t"), 3, 52)]));
-        for length in 0..answer.len() {
-            assert_eq!(decode_v0(Bytes::from_static(&answer[..length])), None);
+        let response = b"\0\0\0\x01\x40\0\0\0\0\0\0\x05\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x03\0\x34";
+        assert_eq!(decode_v0(Bytes::from_static(response)), Some(vec![(Bytes::from_static(b"t"), 3, 52)]));
+        for length in 0..response.len() {
+            assert_eq!(decode_v0(Bytes::from_static(&response[..length])), None);
         }
     }
 }

@@ -90,15 +90,15 @@ impl Remote {
             .with_isolation_level(isolation as i8)
             .with_topics(topics);
         let response = self.call(Target::Broker(leader), 2..=7, &request).await;
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for topic in response.iter().flat_map(|response| &response.topics) {
-            answers
+            responses
                 .extend(topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one)));
         }
         let mut found = Found::new();
         for &(topic, index) in partitions {
             let unavailable = RemoteError::Code(ResponseError::OffsetNotAvailable);
-            let listed = match answers.get(&(topic, index)) {
+            let listed = match responses.get(&(topic, index)) {
                 None => Err(response.as_ref().err().cloned().unwrap_or(unavailable)),
                 Some(one) if one.error_code == 0 && one.offset < 0 && timestamp < 0 => Err(unavailable),
                 Some(one) => RemoteError::check(one.error_code)
@@ -133,9 +133,9 @@ impl Remote {
         // Version 5 added the log start offset; version 13 needs topic ids.
         let response = self.call(target, 5..=12, &request).await?;
         RemoteError::check(response.error_code)?;
-        let mut answers = response.responses.into_iter().filter(|answer| answer.topic.as_str() == topic);
+        let mut responses = response.responses.into_iter().filter(|answer| answer.topic.as_str() == topic);
         let data =
-            answers.next().and_then(|t| t.partitions.into_iter().find(|p| p.partition_index == partition));
+            responses.next().and_then(|t| t.partitions.into_iter().find(|p| p.partition_index == partition));
         // A throttled response has no partitions.
         let data = data.ok_or(RemoteError::Code(ResponseError::ThrottlingQuotaExceeded))?;
         let checked = RemoteError::check(data.error_code);

@@ -152,8 +152,8 @@ impl Purge {
         for some in cuts.chunks(CONCURRENCY) {
             let requests: Vec<_> =
                 some.iter().map(|(tp, cut)| self.admin.delete_records(tp, Some(**cut))).collect();
-            for ((tp, _), answer) in some.iter().zip(join_all(requests).await) {
-                match answer {
+            for ((tp, _), response) in some.iter().zip(join_all(requests).await) {
+                match response {
                     Ok(start) => deleted += start - self.log.starts[*tp],
                     Err(error) => failure = failure.or(Some(error)),
                 }

@@ -188,10 +188,10 @@ async fn consumers(
     let mut unanswered = groups.len();
     groups.truncate(MAX_GROUPS);
     let asked: Vec<_> = groups.into_iter().map(|group| consumer(admin, group, topic, log, cuts)).collect();
-    let mut answers = stream::iter(asked).buffer_unordered(CONCURRENCY);
+    let mut responses = stream::iter(asked).buffer_unordered(CONCURRENCY);
     let mut found = Vec::new();
-    while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
-        if let Ok(reader) = answer {
+    while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+        if let Ok(reader) = response {
             unanswered -= 1;
             found.extend(reader);
         }

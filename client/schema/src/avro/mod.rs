@@ -1,6 +1,6 @@
 //! Apache Avro: texts, compatibility, and records as plain JSON.
 //!
-//! Texts and verdicts follow the Java library (1.12), because clients compare the registry's answers with it. The
+//! Texts and verdicts follow the Java library (1.12), because clients compare the registry's responses with it. The
 //! crate `apache-avro` prints another text and has no limit on work, so it serves only as a second opinion in tests.
 
 mod compatibility;

@@ -22,7 +22,7 @@ use strandline_wire::v1::access_client::AccessClient;
 /// Kafka's name for the cluster as a resource of rules.
 const CLUSTER_NAME: &str = "kafka-cluster";
 
-answers!(
+responses!(
     WhoAmIResponse,
     ListUsersResponse,
     DeleteUserResponse,
@@ -303,17 +303,17 @@ impl Admin {
     /// # Errors
     /// [`ErrorKind::Authentication`](crate::ErrorKind::Authentication) if the login is refused.
     pub async fn who_am_i(&self) -> Result<WhoAmI> {
-        let answer = self
+        let response = self
             .access("ask for the own identity".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.who_am_i(v1::WhoAmIRequest {})
             })
             .await?;
-        Ok(WhoAmI::parse(answer))
+        Ok(WhoAmI::parse(response))
     }
 
     /// Returns all users that have a password, ordered by name.
     pub async fn list_users(&self) -> Result<Vec<User>> {
-        let answer = self
+        let response = self
             .access("list users".to_owned(), Effect::ReadOnly, |mut wire| {
                 wire.list_users(v1::ListUsersRequest {})
             })
@@ -322,7 +322,7 @@ impl Admin {
             v1::ScramMechanism::ScramSha256 => "SCRAM-SHA-256".to_owned(),
             v1::ScramMechanism::ScramSha512 => "SCRAM-SHA-512".to_owned(),
         };
-        let users = answer.users.into_iter().map(|user| User {
+        let users = response.users.into_iter().map(|user| User {
             mechanisms: user.mechanisms().map(name).collect(),
             name: user.name,
             iterations: user.iterations,
@@ -371,12 +371,12 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if there is no such user.
     pub async fn remove_user(&self, name: &str, keep_rules: bool) -> Result<u32> {
-        let answer = self
+        let response = self
             .access(format!("remove user {name}"), Effect::NotIdempotent, |mut wire| {
                 wire.delete_user(v1::DeleteUserRequest { name: name.to_owned(), keep_rules })
             })
             .await?;
-        Ok(answer.rules_removed)
+        Ok(response.rules_removed)
     }
 
     /// Like [`list_access_rules`](Self::list_access_rules), for the resources of [`AclResource`].

@@ -170,10 +170,10 @@ impl Admin {
     /// # Errors
     /// `REJECTED` for a subject if the cluster has no schema registry yet.
     pub async fn add_access_rules(&self, rules: &[AccessRule]) -> Result<()> {
-        let answer = self.access("add ACLs".to_owned(), Effect::Idempotent, |mut wire| {
+        let response = self.access("add ACLs".to_owned(), Effect::Idempotent, |mut wire| {
             wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(AccessRule::wire).collect() })
         });
-        match answer.await {
+        match response.await {
             Err(error) if knows_no_subjects(&error) => Err(Error::new(
                 ErrorKind::Broker(ErrorCode::Rejected),
                 "add ACLs: the node runs a release without a schema registry, and has no rules for subjects; \
@@ -201,10 +201,10 @@ impl Admin {
     }
 
     pub(super) async fn list_rules(&self, filter: v1::AclRule) -> Result<Vec<AccessRule>> {
-        let answer = self.access("list ACLs".to_owned(), Effect::ReadOnly, |mut wire| {
+        let response = self.access("list ACLs".to_owned(), Effect::ReadOnly, |mut wire| {
             wire.list_acls(v1::ListAclsRequest { filter: Some(filter.clone()) })
         });
-        selected(answer.await.map(|answer| answer.rules))
+        selected(response.await.map(|response| response.rules))
     }
 
     pub(super) async fn remove_rules(
@@ -212,10 +212,10 @@ impl Admin {
         filters: Vec<v1::AclRule>,
         dry_run: bool,
     ) -> Result<Vec<AccessRule>> {
-        let answer = self.access("remove ACLs".to_owned(), Effect::Idempotent, |mut wire| {
+        let response = self.access("remove ACLs".to_owned(), Effect::Idempotent, |mut wire| {
             wire.remove_acls(v1::RemoveAclsRequest { filters: filters.clone(), dry_run })
         });
-        Ok(answer.await?.removed.into_iter().filter_map(AccessRule::parse).collect())
+        Ok(response.await?.removed.into_iter().filter_map(AccessRule::parse).collect())
     }
 }
 

@@ -1,5 +1,5 @@
 //! The background task that reads ahead. It has one Fetch stream to each broker that leads a partition, looks
-//! up committed offsets and starting positions, and passes the answers to [`super::positions`], which decides
+//! up committed offsets and starting positions, and passes the responses to [`super::positions`], which decides
 //! what they mean.
 //!
 //! Partitions whose last fetch returned records are fetched in separate requests, apart from quiet ones.
@@ -81,7 +81,7 @@ impl Kind for Fetch {
         ticket.iter().map(|asked| (asked.topic_id, asked.partition.partition))
     }
 
-    /// An answer may leave out partitions that have no new records.
+    /// A response may leave out partitions that have no new records.
     fn fits(_: &Vec<RequestedPartition>, _: &v1::FetchResponse) -> bool {
         true
     }
@@ -351,7 +351,7 @@ impl Fetcher {
                 }
                 _ => [hot, cold],
             };
-            // The rest is requested when an answer has made room.
+            // The rest is requested when a response has made room.
             let room = stream.room();
             for wants in requests.into_iter().flat_map(split).take(room) {
                 let options = &self.shared.options;
@@ -369,7 +369,7 @@ impl Fetcher {
                 for (want, topic_id, leader_epoch) in wants {
                     state.positions.fetching(&want.partition, want.incarnation);
                     if want.topic.is_none() {
-                        // The cached id may be stale, so only the answer ties a sought offset to a topic. It must
+                        // The cached id may be stale, so only the response ties a sought offset to a topic. It must
                         // not wait for records: the topic could be replaced in that time.
                         request.max_wait_ms = 0;
                     }

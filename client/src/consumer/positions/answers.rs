@@ -1,4 +1,4 @@
-//! Which fetches are due, and what their answers mean for the position.
+//! Which fetches are due, and what their responses mean for the position.
 
 use super::{Positions, ReadState, Slot};
 use crate::consumer::progress::{AutoOffsetReset, Chunk, Fetched, PlannedFetch};
@@ -60,14 +60,14 @@ impl Positions {
             .min()
     }
 
-    /// Handles the answer to a fetch. Returns whether there is something for the application.
-    pub(crate) fn fetched(&mut self, tp: &TopicPartition, incarnation: u64, answer: &Fetched) -> bool {
+    /// Handles the response to a fetch. Returns whether there is something for the application.
+    pub(crate) fn fetched(&mut self, tp: &TopicPartition, incarnation: u64, response: &Fetched) -> bool {
         let reset = self.reset;
         let Some(slot) = self.current(tp, incarnation) else { return false };
         slot.busy = false;
         (slot.retry_at, slot.failures) = (None, 0);
         slot.error = None;
-        if let Some((epoch, end_offset)) = answer.diverging {
+        if let Some((epoch, end_offset)) = response.diverging {
             let (position, read) = slot.progress.handed_out();
             if position <= end_offset && read <= epoch {
                 // Only records that were fetched ahead are gone, and the application has not seen them. The
@@ -96,13 +96,13 @@ impl Positions {
             }
             return true;
         }
-        slot.high_watermark = slot.high_watermark.max(answer.high_watermark);
-        slot.log_start = slot.log_start.max(answer.log_start);
+        slot.high_watermark = slot.high_watermark.max(response.high_watermark);
+        slot.log_start = slot.log_start.max(response.log_start);
         let asked = slot.fetch_offset;
         let mut end = asked;
         let mut epoch = slot.fetch_epoch;
         let mut from = None;
-        let mut batches = BatchIter::new(&answer.batches);
+        let mut batches = BatchIter::new(&response.batches);
         let mut damaged = None;
         let mut covered = 0;
         let mut first = asked;
@@ -131,7 +131,7 @@ impl Positions {
         slot.hot = from.is_some();
         if let Some(from) = from {
             slot.looked_up_for = None;
-            let bytes = answer.batches.slice(from..covered);
+            let bytes = response.batches.slice(from..covered);
             self.buffered += bytes.len();
             self.bytes_fetched += bytes.len() as u64;
             let slot = self.slots.get_mut(tp).expect("found above");
@@ -143,7 +143,7 @@ impl Positions {
             if slot.chunks.is_empty() && slot.stream.is_none() {
                 self.ready.push_back(tp.clone());
             }
-            slot.chunks.push_back(Chunk { bytes, end, epoch, aborted: answer.aborted.clone() });
+            slot.chunks.push_back(Chunk { bytes, end, epoch, aborted: response.aborted.clone() });
             (slot.fetch_offset, slot.fetch_epoch) = (end, epoch);
         } else if let Some(error) = damaged {
             let error = Error::new(
@@ -155,7 +155,7 @@ impl Positions {
         true
     }
 
-    /// Handles the leader's answer that the requested offset is not in the log.
+    /// Handles the leader's response that the requested offset is not in the log.
     pub(crate) fn out_of_range(
         &mut self,
         tp: &TopicPartition,

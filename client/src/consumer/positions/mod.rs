@@ -15,7 +15,7 @@
 //! - A position moves forward with the records handed out. It goes back only by `seek`, or after an error
 //!   that was reported (truncation, out of range); never silently (hazard 9).
 //! - `consumed` never passes a record that waits for its acknowledgement, whatever the seeks.
-//! - Each assignment and each seek begins a new incarnation. An answer to a fetch or lookup of an older one
+//! - Each assignment and each seek begins a new incarnation. A response to a fetch or lookup of an older one
 //!   is dropped.
 //! - A position belongs to one topic, identified by its id. If a topic is deleted and created again, its
 //!   partitions start anew, because the old offsets mean nothing in the new topic.
@@ -52,7 +52,7 @@ enum ReadState {
 struct Slot {
     incarnation: u64,
     state: ReadState,
-    /// Id of the topic that was looked up or read; `None` before the first answer.
+    /// Id of the topic that was looked up or read; `None` before the first response.
     topic: Option<TopicId>,
     /// Whether reading starts at the group's committed offset.
     in_group: bool,
@@ -493,7 +493,7 @@ impl Positions {
         self.slots.get_mut(tp).filter(|slot| slot.incarnation == incarnation)
     }
 
-    /// Notes the id of the topic that an answer is about. If it has changed, only a seek keeps its meaning.
+    /// Notes the id of the topic that a response is about. If it has changed, only a seek keeps its meaning.
     pub(crate) fn read_from(&mut self, tp: &TopicPartition, incarnation: u64, topic: TopicId) {
         let Some(slot) = self.current(tp, incarnation) else { return };
         if slot.topic.replace(topic).is_some_and(|read| read != topic) && !slot.is_seeking {
@@ -586,7 +586,7 @@ impl Positions {
         self.slots.get(tp).map_or(0, |slot| slot.failures)
     }
 
-    /// Handles a lookup or fetch without an answer. It may be retried at once.
+    /// Handles a lookup or fetch without a response. It may be retried at once.
     pub(crate) fn cancelled(&mut self, tp: &TopicPartition, incarnation: u64) {
         if let Some(slot) = self.current(tp, incarnation) {
             slot.busy = false;

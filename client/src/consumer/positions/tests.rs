@@ -27,11 +27,11 @@ fn want(positions: &Positions) -> PlannedFetch {
     wants.remove(0)
 }
 
-fn fetch(positions: &mut Positions, answer: &Fetched) -> bool {
+fn fetch(positions: &mut Positions, response: &Fetched) -> bool {
     let want = want(positions);
     positions.fetching(&want.partition, want.incarnation);
     positions.read_from(&want.partition, want.incarnation, TopicId::default());
-    positions.fetched(&want.partition, want.incarnation, answer)
+    positions.fetched(&want.partition, want.incarnation, response)
 }
 
 /// Hands out everything that is buffered, and returns the offsets.

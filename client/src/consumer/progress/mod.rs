@@ -385,7 +385,7 @@ pub(crate) struct PlannedFetch {
     pub(crate) hot: bool,
 }
 
-/// The answer to a fetch for one partition, without an error.
+/// The response to a fetch for one partition, without an error.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fetched {
     pub(crate) batches: Bytes,

@@ -226,15 +226,15 @@ struct Clusters<'a> {
 impl<'a> Clusters<'a> {
     async fn find(here: &'a Links, there: &'a Links, link: &str, topics: &[String]) -> Result<Self> {
         let (own_id, own) = here.mirror(link).await?;
-        let answer = there.describe("", true).await.map_err(of_other)?;
-        if answer.cluster_id != own.cluster_id_there {
+        let response = there.describe("", true).await.map_err(of_other)?;
+        if response.cluster_id != own.cluster_id_there {
             let wanted = &own.cluster_id_there;
-            let found = &answer.cluster_id;
+            let found = &response.cluster_id;
             return Err(rejected(format!(
                 "the link leads to cluster {wanted}, but the other address to {found}"
             )));
         }
-        let Some(other) = answer.links.into_iter().find(|info| info.cluster_id_there == own_id) else {
+        let Some(other) = response.links.into_iter().find(|info| info.cluster_id_there == own_id) else {
             return Err(rejected(
                 "the other cluster has no link to this one; repeat `strandline mirror start`",
             ));

@@ -70,16 +70,16 @@ impl ProducerIdentity {
                 producer_id: old.map_or(-1, |i| i.id),
                 producer_epoch: old.map_or(-1, |i| i32::from(i.epoch)),
             };
-            let answer = inner
+            let response = inner
                 .call_until(Instant::now() + timeout, Via::Any, Effect::Idempotent, |mut wire, _| {
                     wire.init_producer_id(request)
                 })
                 .await
                 .map_err(|error| error.context("get a producer id"))?;
-            let epoch = i16::try_from(answer.producer_epoch).map_err(|_| {
-                Error::protocol(format!("the broker returned producer epoch {}", answer.producer_epoch))
+            let epoch = i16::try_from(response.producer_epoch).map_err(|_| {
+                Error::protocol(format!("the broker returned producer epoch {}", response.producer_epoch))
             })?;
-            let new = Identity { id: answer.producer_id, epoch };
+            let new = Identity { id: response.producer_id, epoch };
             if old == Some(new) {
                 return Err(Error::protocol(format!(
                     "the broker returned the old producer epoch {epoch} again"

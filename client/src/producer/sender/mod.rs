@@ -1,5 +1,5 @@
 //! The producer's background task. Each round of its loop takes due batches out of the accumulator, fails
-//! those that are too old, sends what may be sent ([`transmit`]), and then sleeps until an answer, a signal
+//! those that are too old, sends what may be sent ([`transmit`]), and then sleeps until a response, a signal
 //! or a deadline arrives.
 //!
 //! There is one long-lived Produce stream for each broker ([`crate::stream`]), on which the batches of a

@@ -1,4 +1,4 @@
-//! Sending: which batches go to which broker now, and what the answers mean.
+//! Sending: which batches go to which broker now, and what the responses mean.
 
 use super::{Event, Sender, producer_stamp};
 use crate::error::{Error, ErrorCode, ErrorKind};
@@ -178,7 +178,7 @@ impl Sender {
                     }
                 }
             }
-            // Longer than the time-out in the request, so that the broker's own answer arrives first.
+            // Longer than the time-out in the request, so that the broker's own response arrives first.
             let deadline = now + inner.options.request_timeout + inner.options.request_timeout / 4;
             stream.send(request, batches, deadline);
         }
@@ -241,14 +241,14 @@ impl Sender {
     }
 
     /// Applies the outcome of one attempt to send a batch, and decides when its partition sends again.
-    pub(super) fn settle(&mut self, sent: &SentBatch, answer: Answer<'_>, now: Instant) {
+    pub(super) fn settle(&mut self, sent: &SentBatch, response: Answer<'_>, now: Instant) {
         if self.options.acks == Acks::None {
             self.shared.accumulator.lock().arrived(sent.number);
             self.shared.settled.notify_waiters();
         }
-        let (outcome, receipt, error) = interpret(&answer);
+        let (outcome, receipt, error) = interpret(&response);
         match &error {
-            Some(error) => self.attempt_failed(sent, &answer, outcome, error, now),
+            Some(error) => self.attempt_failed(sent, &response, outcome, error, now),
             None => self.attempt_succeeded(sent.slot),
         }
 
@@ -278,7 +278,7 @@ impl Sender {
     fn attempt_failed(
         &mut self,
         sent: &SentBatch,
-        answer: &Answer<'_>,
+        response: &Answer<'_>,
         outcome: Outcome,
         error: &Error,
         now: Instant,
@@ -301,7 +301,7 @@ impl Sender {
         // A lost stream has doubted its own broker, which may no longer be the leader.
         let may_be_cut_off =
             outcome == Outcome::Unknown || error.code() == Some(ErrorCode::LeaderNotAvailable);
-        if may_be_cut_off && matches!(answer, Answer::Result(_)) {
+        if may_be_cut_off && matches!(response, Answer::Result(_)) {
             self.client.inner.doubt_leader(&queue.topic, queue.partition);
         }
         let another_leader_may_help = !matches!(

@@ -72,7 +72,7 @@ impl Producer {
     }
 
     /// Returns the outcome of this producer's last transaction, and asks the cluster again if
-    /// [`Transaction::commit`] got no answer. `None` before the first transaction, or if the cluster has forgotten
+    /// [`Transaction::commit`] got no response. `None` before the first transaction, or if the cluster has forgotten
     /// the id in the meantime.
     ///
     /// # Errors
@@ -186,7 +186,7 @@ impl Transaction {
         })
     }
 
-    /// Sends the remaining records without lingering, and commits the transaction. If the answer is lost, the
+    /// Sends the remaining records without lingering, and commits the transaction. If the response is lost, the
     /// producer asks again until its [delivery time-out](crate::ProducerBuilder::delivery_timeout). A transaction
     /// without records and offsets needs no request.
     ///

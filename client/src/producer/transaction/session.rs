@@ -39,7 +39,7 @@ use strandline_wire::v1;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
-answers!(ProducerResponse);
+responses!(ProducerResponse);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -75,7 +75,7 @@ pub(in crate::producer) struct TransactionalId {
     session: Arc<tokio::sync::Mutex<Session>>,
     /// Whether the application has a [`Turn`] or waits for one.
     is_claimed: AtomicBool,
-    /// Address of the node that led the metadata at the last answer. Calls to it save a hop.
+    /// Address of the node that led the metadata at the last response. Calls to it save a hop.
     metadata_leader: Mutex<Option<Arc<str>>>,
 }
 
@@ -190,10 +190,10 @@ impl TransactionalId {
                 transaction_timeout_ms: millis(self.transaction_timeout),
                 current: session.identity.map(to_wire),
             };
-            let answer = self.call(self.client.inner.options.operation_timeout, |channel| {
+            let response = self.call(self.client.inner.options.operation_timeout, |channel| {
                 service(channel).begin_producer(request.clone())
             });
-            match answer.await.and_then(|answer| self.next_identity(answer)) {
+            match response.await.and_then(|response| self.next_identity(response)) {
                 Ok(identity) => (session.phase, session.identity) = (Phase::Ready, Some(identity)),
                 Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => {
                     session.phase = Phase::Fenced
@@ -227,7 +227,7 @@ impl TransactionalId {
     }
 
     async fn abort(&self, session: &mut Session) -> Result<()> {
-        // This takes one round of the background task, which discards the batches without waiting for answers. A
+        // This takes one round of the background task, which discards the batches without waiting for responses. A
         // batch that arrives after the abort has an old epoch, and is refused.
         let _ = self.shared.flush().await;
         match self.end(session, false, self.client.inner.options.operation_timeout).await {
@@ -254,8 +254,8 @@ impl TransactionalId {
                 identity: session.identity.map(to_wire),
                 commit,
             };
-            let answer = self.call(timeout, |channel| service(channel).end_transaction(request.clone()));
-            let identity = self.next_identity(answer.await?)?;
+            let response = self.call(timeout, |channel| service(channel).end_transaction(request.clone()));
+            let identity = self.next_identity(response.await?)?;
             let outcome = if commit { TransactionOutcome::Committed } else { TransactionOutcome::Aborted };
             *session = Session { phase: Phase::Ready, identity: Some(identity), outcome: Some(outcome) };
             Ok(())
@@ -268,15 +268,15 @@ impl TransactionalId {
         call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let first = self.metadata_leader.lock().clone();
-        let answer =
+        let response =
             self.client.inner.call_service_within(timeout, first.as_deref(), Effect::Idempotent, call);
-        answer.await.map_err(|error| error.lacking("transactions"))
+        response.await.map_err(|error| error.lacking("transactions"))
     }
 
-    fn next_identity(&self, answer: v1::ProducerResponse) -> Result<Identity> {
-        let leader = answer.metadata_leader.and_then(|id| self.client.inner.broker_address(id));
+    fn next_identity(&self, response: v1::ProducerResponse) -> Result<Identity> {
+        let leader = response.metadata_leader.and_then(|id| self.client.inner.broker_address(id));
         *self.metadata_leader.lock() = leader;
-        let identity = answer.identity.and_then(|identity| {
+        let identity = response.identity.and_then(|identity| {
             Some(Identity { id: identity.producer_id, epoch: i16::try_from(identity.producer_epoch).ok()? })
         });
         identity.ok_or_else(|| {

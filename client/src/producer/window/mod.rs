@@ -6,7 +6,7 @@
 //!              ▲                  │ NotAppended, Unknown,
 //!              └──────────────────┘ OutOfOrder behind another
 //!
-//!  a gap that no answer will fill (rejected, expired, lost by the broker) ──► broken: nothing is sent until
+//!  a gap that no response will fill (rejected, expired, lost by the broker) ──► broken: nothing is sent until
 //!  every outstanding batch is settled; then `recover` numbers the remaining ones anew under a new producer epoch
 //! ```
 //!
@@ -23,7 +23,7 @@
 //!   A broker that does not know the producer takes a batch that comes twice for the oldest one. A broker of release 0.4.0
 //!   or earlier takes any batch for it.
 //! - Once a batch was reported as indeterminate, nothing is sent after it until its outcome is known. If it
-//!   is not in the log, the broker refuses all later batches, and a later one without an answer could not be
+//!   is not in the log, the broker refuses all later batches, and a later one without a response could not be
 //!   sent again.
 //! - A batch gets a new sequence only if every attempt to send it was answered with a refusal (where KIP-360
 //!   is safe). If a copy were still in flight, the batch could be appended twice.
@@ -48,7 +48,7 @@ pub(crate) enum Outcome {
     Appended,
     /// This attempt certainly did not append the batch. Try again.
     NotAppended,
-    /// There was no answer, or one that does not tell.
+    /// There was no response, or one that does not tell.
     Unknown,
     /// The broker lacks an earlier batch.
     OutOfOrder,
@@ -284,7 +284,7 @@ impl<B> Window<B> {
     }
 
     /// Ends the batches for which `is_due` is true. An outstanding one is reported as indeterminate, and its
-    /// entry stays until the answer arrives, for its sequence.
+    /// entry stays until the response arrives, for its sequence.
     pub(crate) fn expire(&mut self, mut is_due: impl FnMut(&B) -> bool) -> Vec<(B, Verdict)> {
         let mut ended = Vec::new();
         // In reverse order, so that the last batches release their sequences if the broker never saw them.

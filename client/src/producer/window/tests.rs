@@ -1,4 +1,4 @@
-//! The window against a model of a broker: random sends, refusals, lost answers, broken connections whose
+//! The window against a model of a broker: random sends, refusals, lost responses, broken connections whose
 //! requests arrive late or never, answers out of order, expired batches and epoch bumps.
 
 use super::*;
@@ -64,7 +64,7 @@ enum Action {
     Refuse,
     /// The broker refuses the next request for good.
     Reject,
-    /// The client receives one of the answers.
+    /// The client receives one of the responses.
     Answer(prop::sample::Index),
     Break,
     /// The broker appends a request of a connection that the client has given up.
@@ -96,7 +96,7 @@ struct World {
     identity: Identity,
     next_batch: u64,
     live: VecDeque<Copy>,
-    answers: Vec<(Ticket, Outcome)>,
+    responses: Vec<(Ticket, Outcome)>,
     given_up: Vec<VecDeque<Copy>>,
     outstanding: Vec<Ticket>,
     verdicts: BTreeMap<u64, Verdict>,
@@ -110,7 +110,7 @@ impl World {
             identity: FIRST,
             next_batch: 0,
             live: VecDeque::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             given_up: Vec::new(),
             outstanding: Vec::new(),
             verdicts: BTreeMap::new(),
@@ -168,17 +168,17 @@ impl World {
                         Action::Reject => Outcome::Rejected,
                         _ => self.broker.append(&copy),
                     };
-                    self.answers.push((copy.ticket, outcome));
+                    self.responses.push((copy.ticket, outcome));
                 }
             }
             Action::Answer(which) => {
-                if !self.answers.is_empty() {
-                    let (ticket, outcome) = self.answers.remove(which.index(self.answers.len()));
+                if !self.responses.is_empty() {
+                    let (ticket, outcome) = self.responses.remove(which.index(self.responses.len()));
                     self.settle(ticket, outcome);
                 }
             }
             Action::Break => {
-                self.answers.clear();
+                self.responses.clear();
                 self.given_up.push(std::mem::take(&mut self.live));
                 for ticket in std::mem::take(&mut self.outstanding) {
                     self.settle(ticket, Outcome::Unknown);
@@ -224,9 +224,9 @@ impl World {
             }
             while let Some(copy) = self.live.pop_front() {
                 let outcome = self.broker.append(&copy);
-                self.answers.push((copy.ticket, outcome));
+                self.responses.push((copy.ticket, outcome));
             }
-            for (ticket, outcome) in std::mem::take(&mut self.answers) {
+            for (ticket, outcome) in std::mem::take(&mut self.responses) {
                 self.settle(ticket, outcome);
             }
         }

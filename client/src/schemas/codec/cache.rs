@@ -24,7 +24,7 @@ pub(super) enum Key {
 type Answer = Result<ResolvedSchema, CodecError>;
 
 struct Entry {
-    answer: Answer,
+    response: Answer,
     text_bytes: usize,
     expires: Instant,
 }
@@ -37,11 +37,11 @@ pub(super) struct Cache {
 
 impl Cache {
     pub fn get(&self, key: &Key, now: Instant) -> Option<Answer> {
-        self.entries.get(key).filter(|entry| now < entry.expires).map(|entry| entry.answer.clone())
+        self.entries.get(key).filter(|entry| now < entry.expires).map(|entry| entry.response.clone())
     }
 
-    /// Adds an answer, after removing those that expire first until it fits. So unknown ids do not displace schemas.
-    pub fn insert(&mut self, key: Key, answer: Answer, text_bytes: usize, now: Instant) {
+    /// Adds a response, after removing those that expire first until it fits. So unknown ids do not displace schemas.
+    pub fn insert(&mut self, key: Key, response: Answer, text_bytes: usize, now: Instant) {
         self.remove(&key);
         while self.entries.len() >= MAX_ENTRIES || self.text_bytes + text_bytes > MAX_TEXT_BYTES {
             let first = self.entries.iter().min_by_key(|(_, entry)| entry.expires);
@@ -49,9 +49,9 @@ impl Cache {
             self.remove(&first);
         }
         let lifetime =
-            if matches!(answer, Err(CodecError::UnknownSchema(_))) { UNKNOWN_LIFETIME } else { LIFETIME };
+            if matches!(response, Err(CodecError::UnknownSchema(_))) { UNKNOWN_LIFETIME } else { LIFETIME };
         self.text_bytes += text_bytes;
-        self.entries.insert(key, Entry { answer, text_bytes, expires: now + lifetime });
+        self.entries.insert(key, Entry { response, text_bytes, expires: now + lifetime });
     }
 
     fn remove(&mut self, key: &Key) {

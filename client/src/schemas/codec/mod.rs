@@ -215,7 +215,7 @@ impl Codec {
         if subject.starts_with(":.") { subject.to_owned() } else { format!("{}{subject}", self.context) }
     }
 
-    /// Asks the cluster, and parses the answer unless that was done before.
+    /// Asks the cluster, and parses the response unless that was done before.
     async fn by_query(&self, query: SchemaQuery) -> Result<ResolvedSchema, CodecError> {
         let found = self.fetch(query).await?;
         let key = Key::InSubject(found.schema.subject.clone(), found.schema.id, found.schema.guid);

@@ -88,7 +88,7 @@ impl Operations {
         Self(self.0 & other.0)
     }
 
-    /// The bits as a number, as in the answers of KIP-430.
+    /// The bits as a number, as in the responses of KIP-430.
     pub fn bits(self) -> i32 {
         i32::from(self.0)
     }

@@ -8,7 +8,7 @@
 //! server  v=SIGNATURE                                     [`Exchange::finish`]
 //! ```
 //!
-//! A user that does not exist gets an answer as well ([`unknown_user`]), always the same one, so that nobody
+//! A user that does not exist gets a response as well ([`unknown_user`]), always the same one, so that nobody
 //! learns from it which users there are.
 
 use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
@@ -94,7 +94,7 @@ pub fn verify_password(mechanism: ScramMechanism, password: &str, known: &ScramC
 }
 
 /// A credential for a user that does not exist, with which no login succeeds. `secret` must be the same on
-/// all nodes, so that each gives the same answer; `like` is a credential of this cluster, which it resembles.
+/// all nodes, so that each gives the same response; `like` is a credential of this cluster, which it resembles.
 pub fn unknown_user(
     mechanism: ScramMechanism,
     secret: &[u8],
@@ -217,10 +217,10 @@ impl Exchange {
         let nonce = format!("{}{ours}", first.nonce);
         let salt = encode(&credential.salt);
         let iterations = credential.iterations;
-        let answer = format!("r={nonce},s={salt},i={iterations}");
-        let signed = format!("{},{answer}", first.bare);
+        let response = format!("r={nonce},s={salt},i={iterations}");
+        let signed = format!("{},{response}", first.bare);
         let binding = encode(first.header.as_bytes());
-        (Exchange { mechanism, credential, binding, nonce, signed }, answer)
+        (Exchange { mechanism, credential, binding, nonce, signed }, response)
     }
 
     /// Checks the client's proof, and returns the last message, with which this node proves that it knows the
@@ -301,9 +301,9 @@ mod tests {
         let first = FirstMessage::parse(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
         assert_eq!(first.user, "user");
         let ours = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let (exchange, answer) = Exchange::begin(ScramMechanism::Sha256, &first, known, ours);
+        let (exchange, response) = Exchange::begin(ScramMechanism::Sha256, &first, known, ours);
         assert_eq!(
-            answer,
+            response,
             "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
         );
         let last = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";

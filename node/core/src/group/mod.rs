@@ -14,12 +14,12 @@ use std::sync::Arc;
 pub use strandline_metadata::coordinators::coordinator_for;
 use strandline_metadata::{Command, Rejection};
 
-/// Work for the coordinator's task after an event. `A` is the protocol's answer to a successful request.
+/// Work for the coordinator's task after an event. `A` is the protocol's response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<A> {
     Reply {
         id: ReplyId,
-        answer: Result<A, GroupError>,
+        response: Result<A, GroupError>,
     },
     /// Propose the command to Raft. Success shows in the image; report any other outcome with
     /// `proposal_failed`.
@@ -29,7 +29,7 @@ pub enum Effect<A> {
     },
 }
 
-/// Identifies the request that an answer belongs to. The caller chooses it; it is unique among unanswered
+/// Identifies the request that a response belongs to. The caller chooses it; it is unique among unanswered
 /// requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyId(pub u64);
@@ -52,7 +52,7 @@ pub struct Now {
 pub enum ProposalFailure {
     /// `apply` refused it.
     Rejected(Rejection),
-    /// There was no answer or no leader: the command may have been applied, or may still be.
+    /// There was no response or no leader: the command may have been applied, or may still be.
     Unknown,
 }
 
@@ -144,12 +144,12 @@ impl<A> Outbox<A> {
         Self { effects: Vec::new(), next_proposal: 0 }
     }
 
-    fn reply(&mut self, id: ReplyId, answer: A) {
-        self.effects.push(Effect::Reply { id, answer: Ok(answer) });
+    fn reply(&mut self, id: ReplyId, response: A) {
+        self.effects.push(Effect::Reply { id, response: Ok(response) });
     }
 
     fn refuse(&mut self, id: ReplyId, error: GroupError) {
-        self.effects.push(Effect::Reply { id, answer: Err(error) });
+        self.effects.push(Effect::Reply { id, response: Err(error) });
     }
 
     fn propose(&mut self, command: Command) -> ProposalId {

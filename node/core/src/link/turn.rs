@@ -42,7 +42,7 @@ impl Closing {
         (asked_ms, now_ms): (u64, u64),
         quiet_ms: u64,
     ) -> bool {
-        // The ends may have moved until the answer arrived, and again right after the question was sent.
+        // The ends may have moved until the response arrived, and again right after the question was sent.
         let since_ms = match &self.unchanged {
             Some((ends, since_ms)) if ends == there => *since_ms,
             _ => self.unchanged.insert((there.to_vec(), now_ms)).1,

@@ -273,11 +273,12 @@ impl Follower {
     /// The offset from which [`Follower::answer`] would remove records because the logs diverge.
     pub fn diverges_at(
         &self,
-        answer: &FetchResponse,
+        response: &FetchResponse,
         own_end: impl Fn(LeaderEpoch) -> Offset,
     ) -> Option<Offset> {
-        let FetchOutcome::Diverging { epoch, end } = answer.outcome else { return None };
-        let is_awaited = self.outstanding() == Some(answer.number) && answer.leader_epoch == self.start.epoch;
+        let FetchOutcome::Diverging { epoch, end } = response.outcome else { return None };
+        let is_awaited =
+            self.outstanding() == Some(response.number) && response.leader_epoch == self.start.epoch;
         is_awaited.then(|| epoch.map_or(end, |epoch| end.min(own_end(epoch))))
     }
 
@@ -286,21 +287,21 @@ impl Follower {
     /// or the current log start if there is no such epoch.
     pub fn answer(
         &mut self,
-        answer: &FetchResponse,
+        response: &FetchResponse,
         log_start: Offset,
         own_end: impl Fn(LeaderEpoch) -> Offset,
     ) -> Action {
         let Step::Waiting(pending) = self.step else {
             return Action::Ignore;
         };
-        if answer.number != pending.number {
+        if response.number != pending.number {
             return Action::Ignore;
         }
-        if answer.outcome == FetchOutcome::Refused {
+        if response.outcome == FetchOutcome::Refused {
             self.step = Step::Ready;
             return Action::Retry;
         }
-        if answer.leader_epoch != self.start.epoch {
+        if response.leader_epoch != self.start.epoch {
             return Action::Ignore;
         }
         assert!(
@@ -310,7 +311,7 @@ impl Follower {
         );
         self.step = Step::Ready;
         self.log_start = self.log_start.max(log_start.min(self.high_watermark));
-        match answer.outcome {
+        match response.outcome {
             FetchOutcome::OffsetsOnly { high_watermark, log_start } => {
                 self.step = Step::Waiting(pending);
                 Action::OffsetsChanged(self.adopt_offsets(LeaderOffsets { high_watermark, log_start }))

@@ -3,7 +3,7 @@
 //!
 //! * A removal counts only once committed; an addition counts from the moment it is proposed.
 //! * Every proposal that names the current partition epoch stays pending until a higher partition epoch is
-//!   seen, in the image or in an answer. A rejection or a lost answer ends nothing: an earlier copy may still
+//!   seen, in the image or in a response. A rejection or a lost response ends nothing: an earlier copy may still
 //!   be applied.
 //! * Hence the maximal ISR is a superset of what the controller may hold at this leader epoch (I9).
 
@@ -51,7 +51,7 @@ impl Isr {
         self.committed.iter().chain(additions).copied()
     }
 
-    /// Handles a partition epoch seen in the image or in an answer. If it is above the known one, it ends all
+    /// Handles a partition epoch seen in the image or in a response. If it is above the known one, it ends all
     /// pending proposals, and `true` is returned.
     pub fn adopt(&mut self, committed: &BTreeSet<BrokerId>, epoch: PartitionEpoch) -> bool {
         if epoch <= self.epoch {

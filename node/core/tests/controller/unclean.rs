@@ -36,10 +36,10 @@ fn an_operator_may_order_an_unclean_election_whatever_the_topic_allows() {
         [3, 2, 1].into_iter().for_each(|broker| cluster.fence(broker));
         cluster.unfence(3);
         let order = unclean_election_command(&cluster.image, tp(0)).unwrap();
-        let (Response::Batch(answers), _) = cluster.apply(order) else {
+        let (Response::Batch(responses), _) = cluster.apply(order) else {
             panic!("a batch has a batch of answers")
         };
-        assert!(matches!(answers[1], Response::Partition(_)), "{answers:?}");
+        assert!(matches!(responses[1], Response::Partition(_)), "{responses:?}");
         assert_eq!(cluster.partition(0).leader, Some(id(3)));
         assert_eq!(configs(&cluster), allowed, "it was for this once");
     }

@@ -129,14 +129,14 @@ impl World {
 
     pub fn joined(&mut self, reply: ReplyId) -> JoinAnswer {
         match self.take(reply) {
-            Some(Ok(Answer::Join(answer))) => answer,
+            Some(Ok(Answer::Join(response))) => response,
             other => panic!("not a join answer: {other:?}"),
         }
     }
 
     pub fn synced(&mut self, reply: ReplyId) -> Vec<u8> {
         match self.take(reply) {
-            Some(Ok(Answer::Sync(answer))) => answer.assignment.to_vec(),
+            Some(Ok(Answer::Sync(response))) => response.assignment.to_vec(),
             other => panic!("not a sync answer: {other:?}"),
         }
     }
@@ -172,17 +172,17 @@ impl World {
         let joins: Vec<_> = requests.into_iter().map(|request| self.join(0, request)).collect();
         self.advance(1_000);
         self.settle();
-        let answers: Vec<_> = joins.into_iter().map(|reply| self.joined(reply)).collect();
-        self.assign(&answers);
-        answers
+        let responses: Vec<_> = joins.into_iter().map(|reply| self.joined(reply)).collect();
+        self.assign(&responses);
+        responses
     }
 
     /// Everyone syncs; each member is assigned its own name.
-    pub fn assign(&mut self, answers: &[JoinAnswer]) {
-        let leader = answers.iter().find(|a| a.leader == a.member_id).expect("the leader is among them");
+    pub fn assign(&mut self, responses: &[JoinAnswer]) {
+        let leader = responses.iter().find(|a| a.leader == a.member_id).expect("the leader is among them");
         let assignments: Vec<(Arc<str>, Arc<[u8]>)> =
             leader.members.iter().map(|m| (m.member_id.clone(), m.member_id.as_bytes().into())).collect();
-        let syncs: Vec<_> = answers
+        let syncs: Vec<_> = responses
             .iter()
             .map(|a| {
                 let brought = if a.member_id == a.leader { assignments.clone() } else { Vec::new() };
@@ -190,8 +190,8 @@ impl World {
             })
             .collect();
         self.settle();
-        for (answer, sync) in answers.iter().zip(syncs) {
-            assert_eq!(self.synced(sync), answer.member_id.as_bytes());
+        for (response, sync) in responses.iter().zip(syncs) {
+            assert_eq!(self.synced(sync), response.member_id.as_bytes());
         }
         assert_eq!(self.describe(0).phase, GroupPhase::Stable);
     }

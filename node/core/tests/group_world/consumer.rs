@@ -133,13 +133,13 @@ impl World {
     pub fn ask(&mut self, request: HeartbeatRequest) -> HeartbeatResult {
         let reply = self.beat(0, request);
         self.settle();
-        self.answers.remove(&reply).expect("answered once Raft has done its part")
+        self.responses.remove(&reply).expect("answered once Raft has done its part")
     }
 
     /// Like [`World::ask`], but returns the member's epoch and assignment.
     pub fn exchange(&mut self, request: HeartbeatRequest) -> (i32, Option<Partitions>) {
-        let answer = self.ask(request).unwrap();
-        (answer.epoch, answer.assignment)
+        let response = self.ask(request).unwrap();
+        (response.epoch, response.assignment)
     }
 
     pub fn refused(&mut self, request: HeartbeatRequest) -> GroupError {

@@ -47,8 +47,8 @@ pub struct World<C: Coordinator> {
     /// Number of proposals ever made.
     pub proposed: usize,
     /// Answers that the test has not read yet.
-    pub answers: BTreeMap<ReplyId, Result<C::Answer, GroupError>>,
-    /// Every answer ever given, in order.
+    pub responses: BTreeMap<ReplyId, Result<C::Answer, GroupError>>,
+    /// Every response ever given, in order.
     pub log: Vec<(ReplyId, Result<C::Answer, GroupError>)>,
     answered: BTreeSet<ReplyId>,
     next_reply: u64,
@@ -71,7 +71,7 @@ impl<C: Coordinator> World<C> {
             coordinators: Vec::new(),
             proposals: Vec::new(),
             proposed: 0,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             log: Vec::new(),
             answered: BTreeSet::new(),
             next_reply: 0,
@@ -99,10 +99,10 @@ impl<C: Coordinator> World<C> {
     pub fn carry_out(&mut self, from: usize, effects: Effects<C>) {
         for effect in effects {
             match effect {
-                Effect::Reply { id, answer } => {
+                Effect::Reply { id, response } => {
                     assert!(self.answered.insert(id), "a request is answered once");
-                    self.log.push((id, answer.clone()));
-                    self.answers.insert(id, answer);
+                    self.log.push((id, response.clone()));
+                    self.responses.insert(id, response);
                 }
                 Effect::Propose { id, command } => {
                     self.proposed += 1;
@@ -171,11 +171,11 @@ impl<C: Coordinator> World<C> {
     }
 
     pub fn take(&mut self, reply: ReplyId) -> Option<Result<C::Answer, GroupError>> {
-        self.answers.remove(&reply)
+        self.responses.remove(&reply)
     }
 
     pub fn waits(&self, reply: ReplyId) -> bool {
-        !self.answers.contains_key(&reply)
+        !self.responses.contains_key(&reply)
     }
 
     pub fn reply_id(&mut self) -> ReplyId {

@@ -117,7 +117,7 @@ impl Led {
         self.leader.image(&self.cluster.image, self.now_ms)
     }
 
-    /// Raft agrees on the leader's proposal, and the answer arrives.
+    /// Raft agrees on the leader's proposal, and the response arrives.
     fn agreed(&mut self, effects: Effects) -> Effects {
         let (response, _) = self.cluster.apply(effects.alter.expect("a proposal"));
         match response {

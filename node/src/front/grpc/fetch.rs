@@ -321,35 +321,35 @@ async fn read_one(
 
 fn failed(
     broker: &Broker,
-    mut answer: v1::FetchPartitionResult,
+    mut response: v1::FetchPartitionResult,
     error: &ServeError,
 ) -> v1::FetchPartitionResult {
     if let ServeError::OffsetOutOfRange { log_start, end } = error {
-        answer.log_start_offset = log_start.0;
-        answer.high_watermark = end.0;
+        response.log_start_offset = log_start.0;
+        response.high_watermark = end.0;
     }
-    answer.error = Some(convert::error(broker.context(), error));
-    answer
+    response.error = Some(convert::error(broker.context(), error));
+    response
 }
 
 fn filled(
-    mut answer: v1::FetchPartitionResult,
+    mut response: v1::FetchPartitionResult,
     fetched: Fetched,
     isolation: Isolation,
 ) -> v1::FetchPartitionResult {
-    answer.high_watermark = fetched.high_watermark.0;
+    response.high_watermark = fetched.high_watermark.0;
     let is_held = isolation == Isolation::Committed && fetched.stable_end < fetched.high_watermark;
-    answer.stable_end = is_held.then_some(fetched.stable_end.0);
-    answer.aborted.extend(fetched.aborted.iter().map(|aborted| v1::AbortedTransaction {
+    response.stable_end = is_held.then_some(fetched.stable_end.0);
+    response.aborted.extend(fetched.aborted.iter().map(|aborted| v1::AbortedTransaction {
         producer_id: aborted.producer.get(),
         first_offset: aborted.first_offset.0,
         marker_offset: aborted.marker_offset.0,
     }));
-    answer.log_start_offset = fetched.log_start.0;
-    answer.leader_epoch = fetched.leader_epoch.0;
-    answer.batches = fetched.batches;
-    answer.diverging = fetched
+    response.log_start_offset = fetched.log_start.0;
+    response.leader_epoch = fetched.leader_epoch.0;
+    response.batches = fetched.batches;
+    response.diverging = fetched
         .diverging
         .map(|(epoch, end)| v1::EpochEnd { epoch: epoch.unwrap_or(LeaderEpoch(-1)).0, end_offset: end.0 });
-    answer
+    response
 }

@@ -75,19 +75,19 @@ pub async fn join(
         can_skip_assignment: request.can_skip_assignment,
         new_member_id: format!("{}-{}", request.client_id, caller.context().fresh_uuid()).into(),
     };
-    let answer = caller.join_group(&request.group, join).await?;
-    let members = answer.members.into_iter().map(|member| JoinedMember {
+    let response = caller.join_group(&request.group, join).await?;
+    let members = response.members.into_iter().map(|member| JoinedMember {
         member_id: member.member_id.to_string(),
         instance_id: member.instance_id.as_deref().unwrap_or_default().to_owned(),
         metadata: Bytes::copy_from_slice(&member.metadata),
     });
     Ok(JoinGroupResponse {
         error: None,
-        generation: answer.generation.0,
-        skip_assignment: answer.skip_assignment,
-        protocol: answer.protocol.to_string(),
-        leader: answer.leader.to_string(),
-        member_id: answer.member_id.to_string(),
+        generation: response.generation.0,
+        skip_assignment: response.skip_assignment,
+        protocol: response.protocol.to_string(),
+        leader: response.leader.to_string(),
+        member_id: response.member_id.to_string(),
         members: members.collect(),
     })
 }
@@ -105,9 +105,9 @@ pub async fn sync(caller: &Caller, request: SyncGroupRequest) -> Result<SyncGrou
             .map(|a| (a.member_id.as_str().into(), a.assignment[..].into()))
             .collect(),
     };
-    let answer = caller.sync_group(&request.group, sync).await?;
-    let assignment = Bytes::copy_from_slice(&answer.assignment);
-    Ok(SyncGroupResponse { error: None, assignment, protocol: answer.protocol.to_string() })
+    let response = caller.sync_group(&request.group, sync).await?;
+    let assignment = Bytes::copy_from_slice(&response.assignment);
+    Ok(SyncGroupResponse { error: None, assignment, protocol: response.protocol.to_string() })
 }
 
 /// Finds the partition of an offset, and checks the offset and the right on its topic.

@@ -55,7 +55,7 @@ pub struct GrpcFront {
     pub service: Arc<Service>,
 }
 
-/// Time for the metadata leader to confirm the answer to a question about the cluster's state.
+/// Time for the metadata leader to confirm the response to a question about the cluster's state.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(1);
 /// Time for a new metadata version to be committed.
 const UPGRADE_DEADLINE: Duration = Duration::from_secs(5);

@@ -27,13 +27,13 @@ pub struct RegistryFront {
     pub context: Arc<Context>,
 }
 
-/// The two fields with which the answer to a failed request begins.
+/// The two fields with which the response to a failed request begins.
 struct Failure {
     error: v1::Error,
     registry_code: u32,
 }
 
-/// Answers a request with a method of [`RegistryFront`]. Every answer has the fields of [`Failure`].
+/// Answers a request with a method of [`RegistryFront`]. Every response has the fields of [`Failure`].
 macro_rules! serve {
     ($front:ident . $method:ident($request:ident), $name:literal, $answer:ident) => {{
         let mut request = $request;

@@ -41,15 +41,15 @@ impl StreamRights {
             return known.clone().map(|()| tp);
         }
         let caller = &self.login.caller;
-        let answer =
+        let response =
             caller.topic(&caller.context().image(), self.operation, TopicRef::Id(tp.topic)).map(drop);
         // An unknown topic may be known at the next request.
-        if matches!(answer, Ok(()) | Err(ServeError::Denied { .. })) {
+        if matches!(response, Ok(()) | Err(ServeError::Denied { .. })) {
             if self.checked.len() >= MAX_TOPICS {
                 self.checked.clear();
             }
-            self.checked.insert(tp.topic, answer.clone());
+            self.checked.insert(tp.topic, response.clone());
         }
-        answer.map(|()| tp)
+        response.map(|()| tp)
     }
 }

@@ -211,8 +211,8 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         // The frame's part of the budget is returned once the request has been started or answered.
         let Some((frame, held)) = frames.take() else { continue };
         if login.is_raw() {
-            let answer = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
-            responses.push(Pending::Ready(answer));
+            let response = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
+            responses.push(Pending::Ready(response));
             frames.set_limit(limit(&login));
             continue;
         }
@@ -252,13 +252,13 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
                 _ => Box::pin(dispatch::handle(call)),
             };
             let handling = if built.is_some() { aside::run(handling).boxed() } else { handling };
-            let (answer, throttled) =
+            let (response, throttled) =
                 responses.during(pin!(while_connected(&mut frames, handling))).await??;
-            (Pending::Ready(answer), throttled)
+            (Pending::Ready(response), throttled)
         };
         drop((held, built));
         frames.set_limit(limit(&login));
-        let is_large = matches!(&pending, Pending::Ready(answer) if answer.len() >= LARGE_RESPONSE_BYTES);
+        let is_large = matches!(&pending, Pending::Ready(response) if response.len() >= LARGE_RESPONSE_BYTES);
         responses.push(pending);
         if is_large {
             // The response keeps its memory while the other connections have their turns, so the budget bounds the

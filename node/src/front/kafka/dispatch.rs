@@ -15,11 +15,11 @@ use tracing::Instrument;
 /// A long poll ends early when `memory_wanted` completes.
 pub async fn fetch(call: Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answer, Duration), Refusal> {
     let began = Instant::now();
-    let (answer, throttled) = api::fetch::fetch(&call, memory_wanted).await?;
+    let (response, throttled) = api::fetch::fetch(&call, memory_wanted).await?;
     let meters = &call.context().meters.kafka.fetch;
     meters.took.record(began.elapsed());
     meters.throttle(throttled);
-    Ok((answer, throttled))
+    Ok((response, throttled))
 }
 
 /// Handles every request except Produce and Fetch. Those alone throttle a client, so the second value is zero.
@@ -27,8 +27,8 @@ pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
     let Some(key) = call.key() else {
         // Every client understands version 0 (KIP-511).
         let unsupported = ResponseError::UnsupportedVersion.code();
-        let answer = versions::api_versions(&call).with_error_code(unsupported);
-        return Ok((call.encode_as(&answer, 0)?, Duration::ZERO));
+        let response = versions::api_versions(&call).with_error_code(unsupported);
+        return Ok((call.encode_as(&response, 0)?, Duration::ZERO));
     };
     call.context().meters.kafka.called(key);
     let span = spans::call("kafka", || format!("{key:?}"));

@@ -143,12 +143,12 @@ impl<W: WritePinned> Responses<W> {
         while !self.is_closing {
             match self.waiting.pop_front() {
                 None => return,
-                Some(Pending::Ready(answer)) => self.ready.push_back(answer),
+                Some(Pending::Ready(response)) => self.ready.push_back(response),
                 Some(Pending::Later(mut result)) => match Pin::new(&mut result).poll(cx) {
                     Poll::Pending => return self.waiting.push_front(Pending::Later(result)),
-                    Poll::Ready(Ok(DeferredAnswer::Answer(answer))) => {
-                        self.unsent_bytes += answer.len();
-                        self.ready.push_back(answer);
+                    Poll::Ready(Ok(DeferredAnswer::Answer(response))) => {
+                        self.unsent_bytes += response.len();
+                        self.ready.push_back(response);
                     }
                     Poll::Ready(Ok(DeferredAnswer::Nothing)) => {}
                     Poll::Ready(Ok(DeferredAnswer::Close) | Err(_)) => self.is_closing = true,
@@ -171,10 +171,10 @@ impl<W: WritePinned> Responses<W> {
         self.unsent_bytes -= written;
         self.must_flush = true;
         while written > 0
-            && let Some(answer) = self.ready.front_mut()
+            && let Some(response) = self.ready.front_mut()
         {
-            written -= answer.advance(written);
-            if answer.is_empty() {
+            written -= response.advance(written);
+            if response.is_empty() {
                 self.ready.pop_front();
             }
         }

@@ -5,7 +5,7 @@
 //! SaslHandshake (mechanism) ─▶ SaslAuthenticate (message) ─▶ … ─▶ logged in ─▶ renewed before it ends
 //! ```
 //!
-//! After version 0 of the handshake, the messages follow as frames without a header, and so do the answers.
+//! After version 0 of the handshake, the messages follow as frames without a header, and so do the responses.
 //! Where clients must log in, only these requests and ApiVersions are served before.
 
 use super::KafkaFront;
@@ -89,7 +89,7 @@ enum Failed {
     /// The client is told the text. It takes this for final and reports it to its user.
     Final(String),
     /// The login could not be verified now. Kafka has no error that says so, but clients try again after the
-    /// connection was closed without an answer.
+    /// connection was closed without a response.
     NotNow(LoginError),
 }
 
@@ -194,11 +194,11 @@ impl Login {
 
     /// Handles SaslHandshake and SaslAuthenticate.
     pub async fn handle(&mut self, call: Call) -> Result<(Answer, Duration), Refusal> {
-        let answer = match call.key() {
+        let response = match call.key() {
             Some(ApiKey::SaslHandshake) => call.encode(&self.handshake(&call, &call.decode()?))?,
             _ => call.encode(&self.authenticate(call.decode()?).await?)?,
         };
-        Ok((answer, Duration::ZERO))
+        Ok((response, Duration::ZERO))
     }
 
     fn handshake(&mut self, call: &Call, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
@@ -248,16 +248,16 @@ impl Login {
 
     /// Handles a frame without a request. A failure can only be told by closing the connection.
     pub async fn handle_raw(&mut self, frame: Bytes) -> Result<Answer, Refusal> {
-        let answer = self.message(&frame).await.map_err(|failed| match failed {
+        let response = self.message(&frame).await.map_err(|failed| match failed {
             Failed::Final(_) => Refusal::LoginFailed,
             Failed::NotNow(error) => Refusal::LoginUnverified(error),
         })?;
         let mut bytes = Answer::begin();
-        bytes.extend_from_slice(&answer);
+        bytes.extend_from_slice(&response);
         Ok(Answer::new(bytes, Vec::new()))
     }
 
-    /// Handles a message of the mechanism, and returns the answer to it.
+    /// Handles a message of the mechanism, and returns the response to it.
     async fn message(&mut self, message: &[u8]) -> Result<Vec<u8>, Failed> {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         let host = self.rights.identity().host.clone();
@@ -272,12 +272,12 @@ impl Login {
                 self.scram_last(mechanism, identity, *begun, message).await
             }
         };
-        let answer = step.and_then(|step| match step {
-            Step::Continue(answer) => Ok(answer),
-            Step::Done(verified, answer) => self.complete(verified).map(|()| answer),
+        let response = step.and_then(|step| match step {
+            Step::Continue(response) => Ok(response),
+            Step::Done(verified, response) => self.complete(verified).map(|()| response),
         });
-        self.failed |= answer.is_err();
-        answer
+        self.failed |= response.is_err();
+        response
     }
 
     fn complete(&mut self, verified: Verified) -> Result<(), Failed> {
@@ -355,10 +355,10 @@ impl Login {
         let ScramLogin { credential, nonce, if_wrong } =
             self.context.access.begin_scram(hash_of(mechanism), &first.user).await?;
         let proven = Proven { mechanism: hash_of(mechanism), credential: credential.clone() };
-        let (exchange, answer) = Exchange::begin(hash_of(mechanism), &first, credential, &nonce);
+        let (exchange, response) = Exchange::begin(hash_of(mechanism), &first, credential, &nonce);
         let begun = Box::new(BegunScram { exchange, proven, if_wrong });
         self.stage = Stage::Scram { mechanism, user: first.user, begun };
-        Ok(Step::Continue(answer.into_bytes()))
+        Ok(Step::Continue(response.into_bytes()))
     }
 
     async fn scram_last(
@@ -370,9 +370,9 @@ impl Login {
     ) -> Result<Step, Failed> {
         self.context.access.admit(&identity.host)?;
         match begun.exchange.finish(message) {
-            Ok(answer) => {
+            Ok(response) => {
                 let proven = Some(begun.proven);
-                Ok(Step::Done(Verified { mechanism, identity, proven }, answer.into_bytes()))
+                Ok(Step::Done(Verified { mechanism, identity, proven }, response.into_bytes()))
             }
             Err(ScramError::Proof) => Err(self.context.access.refuse(&identity, begun.if_wrong).await.into()),
             Err(error) => Err(Failed::because(error.to_string())),

@@ -1,5 +1,5 @@
 //! The state that Kafka's protocol has no request for. A Strandline cluster asks for it in a tagged field of an empty
-//! DescribeConfigs request. The answer comes from a linearizable read, and needs Alter on the cluster.
+//! DescribeConfigs request. The response comes from a linearizable read, and needs Alter on the cluster.
 //!
 //! Questions and answers are postcard, and clusters of several releases exchange them: add a question, and change none.
 //! A node leaves an unknown question unanswered.
@@ -22,7 +22,7 @@ use strandline_metadata::share::{GroupConfigs, ShareCopy};
 use strandline_metadata::{Acl, Image};
 use strandline_record::TopicPartition;
 
-/// An answer with texts of schemas ends with the one that passes this size.
+/// A response with texts of schemas ends with the one that passes this size.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Most schemas in one question.
 pub(super) const TEXTS_MAX: usize = 1000;
@@ -141,14 +141,14 @@ pub(super) async fn ask<A: DeserializeOwned>(
     round: &Round<'_>,
     question: Question,
 ) -> Result<Option<A>, Failure> {
-    let Some(answer) = exchange(&round.image, &round.remote, question).await? else { return Ok(None) };
-    let answer = postcard::from_bytes(&answer);
-    answer
+    let Some(response) = exchange(&round.image, &round.remote, question).await? else { return Ok(None) };
+    let response = postcard::from_bytes(&response);
+    response
         .map(Some)
         .map_err(|error| Failure::Lasting(format!("the other cluster's response is not valid: {error}")))
 }
 
-/// Like [`ask`], but leaves the answer encoded.
+/// Like [`ask`], but leaves the response encoded.
 pub(in crate::link) async fn exchange(
     image: &Image,
     remote: &Remote,
@@ -169,7 +169,7 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
     let question = Some(question).filter(|question| question.len() <= QUESTION_BYTES_MAX)?;
     let (asker, question): (&str, Question) = postcard::from_bytes(question).ok()?;
     let link = image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
-    let answer = match question {
+    let response = match question {
         Question::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
         Question::Side { with_access } => {
             postcard::to_stdvec(&Side { node, ..Side::of(image, link, with_access) })
@@ -202,5 +202,5 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
             postcard::to_stdvec(&texts.collect::<Vec<_>>())
         }
     };
-    answer.ok().map(Bytes::from)
+    response.ok().map(Bytes::from)
 }

@@ -127,9 +127,9 @@ pub(super) async fn ask_witnesses(round: &Round<'_>, there: &Metadata, names: &[
         calls.push(round.remote.metadata_from(*broker, Some(names)));
     }
     let asked = calls.len();
-    let answers: Vec<Metadata> =
-        join_all(calls).await.into_iter().flatten().filter(|answer| !answer.brokers.is_empty()).collect();
-    if answers.len() * 2 > asked { answers } else { Vec::new() }
+    let responses: Vec<Metadata> =
+        join_all(calls).await.into_iter().flatten().filter(|response| !response.brokers.is_empty()).collect();
+    if responses.len() * 2 > asked { responses } else { Vec::new() }
 }
 
 async fn take_step(

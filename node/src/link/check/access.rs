@@ -48,17 +48,17 @@ impl Survey<'_> {
     async fn groups(&mut self, by_broker: &mut BTreeMap<i32, Vec<String>>) -> Result<(), RemoteError> {
         let (remote, request) = (self.remote, &ListGroupsRequest::default());
         let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
-        let answers =
+        let responses =
             futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
         let mut copied = BTreeSet::new();
         let mut others = BTreeSet::new();
         let mut shares = Vec::new();
         let mut consumers = Vec::new();
-        let answers: Vec<_> = answers.buffered(BROKERS_AT_ONCE).collect().await;
-        for (broker, answer) in brokers.into_iter().zip(answers) {
-            let answer = answer?;
-            RemoteError::check(answer.error_code)?;
-            for group in answer.groups.iter().filter(|group| self.link.groups.matches(&group.group_id)) {
+        let responses: Vec<_> = responses.buffered(BROKERS_AT_ONCE).collect().await;
+        for (broker, response) in brokers.into_iter().zip(responses) {
+            let response = response?;
+            RemoteError::check(response.error_code)?;
+            for group in response.groups.iter().filter(|group| self.link.groups.matches(&group.group_id)) {
                 let is_other = group.group_type.eq_ignore_ascii_case(STREAMS);
                 shares
                     .extend(group.group_type.eq_ignore_ascii_case(SHARE).then(|| group.group_id.to_string()));

@@ -27,7 +27,7 @@ use strandline_metadata::links::Link;
 use strandline_wire::v1::{LinkCheck, LinkCheckNode, LinkFinding};
 use tokio::time::timeout;
 
-/// Time limit of [`node`]. [`cluster`] takes at most this for the first answer, and [`SURVEY_TIMEOUT`] for the rest.
+/// Time limit of [`node`]. [`cluster`] takes at most this for the first response, and [`SURVEY_TIMEOUT`] for the rest.
 pub const REACH_TIMEOUT: Duration = Duration::from_secs(6);
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(12);
 /// Most brokers that are asked at a time.

@@ -110,8 +110,8 @@ impl Survey<'_> {
         }
         let mut hidden = Vec::new();
         let mut read_only = Vec::new();
-        for answer in futures::stream::iter(calls).buffered(BROKERS_AT_ONCE).collect::<Vec<_>>().await {
-            for group in answer?.1.groups {
+        for response in futures::stream::iter(calls).buffered(BROKERS_AT_ONCE).collect::<Vec<_>>().await {
+            for group in response?.1.groups {
                 let name = format!("group {}", group.group_id.escape_debug());
                 if group.error_code == GroupAuthorizationFailed.code() {
                     hidden.push(name);

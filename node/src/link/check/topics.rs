@@ -318,11 +318,12 @@ impl Survey<'_> {
 /// Returns the size of the largest replica of each partition.
 async fn sizes(remote: &Remote, brokers: Vec<i32>) -> Sizes {
     let request = &DescribeLogDirsRequest::default().with_topics(None);
-    let answers = futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 1..=4, request));
-    let mut answers = answers.buffered(BROKERS_AT_ONCE);
+    let responses = futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 1..=4, request));
+    let mut responses = responses.buffered(BROKERS_AT_ONCE);
     let mut sizes = Sizes::new();
-    while let Some(answer) = answers.next().await {
-        for topic in answer.iter().flat_map(|answer| &answer.results).flat_map(|directory| &directory.topics)
+    while let Some(response) = responses.next().await {
+        for topic in
+            response.iter().flat_map(|response| &response.results).flat_map(|directory| &directory.topics)
         {
             let of_topic = sizes.entry(topic.name.to_string()).or_default();
             for partition in &topic.partitions {

@@ -335,7 +335,7 @@ async fn is_unread(exchange: &Exchange<'_>, group: &Arc<str>, why: &Unequal) -> 
     if image.positions(group).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic)) {
         return false;
     }
-    let answers = matches!(why, Unequal::Remote(RemoteError::Code(_)));
+    let responses = matches!(why, Unequal::Remote(RemoteError::Code(_)));
     links.arrivals.of_link(image, link, |known| known.unread.contains(group))
-        || answers && !there::list(remote, |name| *name == **group).await.0.is_empty()
+        || responses && !there::list(remote, |name| *name == **group).await.0.is_empty()
 }

@@ -26,7 +26,7 @@ const STABLE_OFFSETS: i16 = 7;
 /// The first version of OffsetFetch that takes many groups (KIP-709).
 const MANY_GROUPS: i16 = 8;
 
-/// The answers about some groups. One that is missing was not answered.
+/// The responses about some groups. One that is missing was not answered.
 pub type Answers<T> = BTreeMap<Arc<str>, Result<T, Unequal>>;
 
 /// Lists the consumer groups that `is_wanted` selects. The error is that of a broker whose groups are
@@ -44,10 +44,10 @@ pub async fn list(
         brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 1..=4, &request))).collect();
     let mut groups = BTreeSet::new();
     let mut outcome = Ok(());
-    for answer in join_all(calls).await {
-        match answer.and_then(|answer| Ok(RemoteError::check(answer.error_code).map(|()| answer)?)) {
-            Ok(answer) => {
-                let consumers = answer.groups.iter().filter(|group| *group.protocol_type != *SHARE);
+    for response in join_all(calls).await {
+        match response.and_then(|response| Ok(RemoteError::check(response.error_code).map(|()| response)?)) {
+            Ok(response) => {
+                let consumers = response.groups.iter().filter(|group| *group.protocol_type != *SHARE);
                 let names = consumers.map(|group| group.group_id.as_str());
                 let names = names.filter(|name| check_group_id(name).is_ok() && is_wanted(name));
                 let room = MAX_GROUPS - groups.len();
@@ -81,12 +81,12 @@ async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
     ask: impl Fn(i32, Vec<Arc<str>>) -> F,
 ) -> Answers<T> {
     let found: Vec<_> = groups.iter().map(|group| in_time(remote.resolve(Target::Group(group)))).collect();
-    let mut answers = Answers::new();
+    let mut responses = Answers::new();
     let mut by_broker = BTreeMap::<i32, Vec<Arc<str>>>::new();
     for (group, broker) in groups.iter().zip(join_all(found).await) {
         match broker {
             Ok(broker) => by_broker.entry(broker).or_default().push(group.clone()),
-            Err(why) => answers.extend([(group.clone(), Err(why))]),
+            Err(why) => responses.extend([(group.clone(), Err(why))]),
         }
     }
     let calls: Vec<_> = by_broker.iter().map(|(broker, groups)| ask(*broker, groups.clone())).collect();
@@ -94,18 +94,18 @@ async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
     for (groups, mut result) in by_broker.into_values().zip(results) {
         for group in groups {
             match &mut result {
-                Ok(answered) => answers.extend(answered.remove_entry(&group)),
+                Ok(answered) => responses.extend(answered.remove_entry(&group)),
                 Err(why) => {
                     remote.forget(Target::Group(&group));
-                    answers.insert(group, Err(why.clone()));
+                    responses.insert(group, Err(why.clone()));
                 }
             }
         }
     }
-    answers
+    responses
 }
 
-/// Converts the answer about one group. The versions of OffsetFetch have different types with the same fields.
+/// Converts the response about one group. The versions of OffsetFetch have different types with the same fields.
 macro_rules! offsets_in {
     ($remote:expr, $group:expr, $answer:expr) => {
         exists($remote, $group, $answer.error_code).map(|exists| {
@@ -135,8 +135,8 @@ async fn offsets_at(
     let target = Target::Broker(broker);
     if !takes_many_groups(remote, target).await? {
         let calls: Vec<_> = groups.iter().map(|group| in_time(offsets_of(remote, group, stable))).collect();
-        let answers = join_all(calls).await;
-        return Ok(groups.into_iter().zip(answers).collect());
+        let responses = join_all(calls).await;
+        return Ok(groups.into_iter().zip(responses).collect());
     }
     let all = |group: &Arc<str>| {
         OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(None)
@@ -144,12 +144,12 @@ async fn offsets_at(
     let request = OffsetFetchRequest::default()
         .with_groups(groups.iter().map(all).collect())
         .with_require_stable(stable);
-    let answer = in_time(remote.call(target, MANY_GROUPS..=MANY_GROUPS, &request)).await?;
-    let answers = answer.groups.iter().map(|answer| {
-        let group = answer.group_id.as_str();
-        (Arc::from(group), offsets_in!(remote, group, answer).map_err(Unequal::Remote))
+    let response = in_time(remote.call(target, MANY_GROUPS..=MANY_GROUPS, &request)).await?;
+    let responses = response.groups.iter().map(|response| {
+        let group = response.group_id.as_str();
+        (Arc::from(group), offsets_in!(remote, group, response).map_err(Unequal::Remote))
     });
-    Ok(answers.collect())
+    Ok(responses.collect())
 }
 
 async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<OffsetsThere, RemoteError> {
@@ -157,8 +157,8 @@ async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<Offset
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
         request.with_require_stable(stable && version >= STABLE_OFFSETS)
     };
-    let (_, answer) = remote.call_with(Target::Group(group), 2..=STABLE_OFFSETS, request).await?;
-    offsets_in!(remote, group, answer)
+    let (_, response) = remote.call_with(Target::Group(group), 2..=STABLE_OFFSETS, request).await?;
+    offsets_in!(remote, group, response)
 }
 
 /// Reads a group's offsets in these partitions. A partition is missing in the result only if the coordinator has said
@@ -214,7 +214,7 @@ async fn members_at(
     let ids = groups.iter().map(|group| GroupId(text(group))).collect();
     let count = |members: usize| u32::try_from(members).unwrap_or(u32::MAX);
     let classic = remote.call(target, 1..=5, &DescribeGroupsRequest::default().with_groups(ids)).await?;
-    let mut answers = Answers::new();
+    let mut responses = Answers::new();
     let mut others = Vec::new();
     for one in classic.groups {
         let found = exists(remote, one.group_id.as_str(), one.error_code);
@@ -222,23 +222,24 @@ async fn members_at(
         if found == Ok(false) || found.is_ok() && &*one.group_state == "Dead" {
             others.push(one.group_id.clone());
         }
-        answers.insert(
+        responses.insert(
             one.group_id.as_str().into(),
             found.map(|_| count(one.members.len())).map_err(Unequal::Remote),
         );
     }
     if others.is_empty() {
-        return Ok(answers);
+        return Ok(responses);
     }
     let described = match remote
         .call(target, 0..=1, &ConsumerGroupDescribeRequest::default().with_group_ids(others))
         .await
     {
-        Err(RemoteError::Unsupported(_)) => return Ok(answers),
+        Err(RemoteError::Unsupported(_)) => return Ok(responses),
         described => described?.groups,
     };
-    answers.extend(described.iter().map(|one| (one.group_id.as_str().into(), Ok(count(one.members.len())))));
-    Ok(answers)
+    responses
+        .extend(described.iter().map(|one| (one.group_id.as_str().into(), Ok(count(one.members.len())))));
+    Ok(responses)
 }
 
 /// Returns metadata of a Strandline cluster that has every topic and leader from before the call. A node answers
@@ -277,7 +278,7 @@ pub async fn high_watermarks(remote: &Remote, metadata: &Metadata) -> Ends {
         .iter()
         .map(|(id, request)| in_time(remote.call(Target::Broker(*id), 5..=7, request)))
         .collect();
-    for topic in join_all(calls).await.into_iter().flatten().flat_map(|answer| answer.topics) {
+    for topic in join_all(calls).await.into_iter().flatten().flat_map(|response| response.topics) {
         let Some(ends) = ends.get_mut(topic.name.as_str()) else { continue };
         for one in topic.partitions.iter().filter(|one| one.error_code == 0 && one.offset >= 0) {
             if let Some(end) = ends.get_mut(one.partition_index as usize) {
@@ -307,9 +308,9 @@ pub async fn commit(
     });
     let request =
         OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_topics(topics.collect());
-    let answer = remote.call(Target::Group(group), 2..=8, &request).await?;
+    let response = remote.call(Target::Group(group), 2..=8, &request).await?;
     let mut codes = BTreeMap::new();
-    for topic in &answer.topics {
+    for topic in &response.topics {
         codes.extend(
             topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one.error_code)),
         );

@@ -217,18 +217,18 @@ impl Fetcher {
         self.puller.throttle.spend(bytes as u64, 0);
         // A broker may not even look at the partitions for which its response has no room.
         let is_small = bytes < limit / 2;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let now_ms = self.puller.links.context.now_ms();
         for (step, _) in &fetches {
             match partitions.remove(&step.copy.key()) {
-                Some(data) => answers.push(self.take(step, data, asked_at_ms)),
+                Some(data) => responses.push(self.take(step, data, asked_at_ms)),
                 None if omits_unchanged && is_small => {
                     step.report(|pull| pull.answered(None, asked_at_ms, now_ms));
                 }
                 None => {}
             }
         }
-        stream::iter(answers).buffer_unordered(CHECKS_AT_ONCE).collect::<()>().await;
+        stream::iter(responses).buffer_unordered(CHECKS_AT_ONCE).collect::<()>().await;
         if is_small && bytes < COPY_BYTES as usize / 2 {
             sleep_until(began + FETCH_INTERVAL + FETCH_INTERVAL_PER_PARTITION * fetches.len() as u32).await;
         }
@@ -245,7 +245,7 @@ impl Fetcher {
         self.response_bytes.min(share).min(paced).max(RESPONSE_BYTES_MIN)
     }
 
-    /// Takes the answer for one partition.
+    /// Takes the response for one partition.
     async fn take(&self, step: &Step, data: PartitionData, asked_at_ms: u64) {
         let now_ms = self.puller.links.context.now_ms();
         match RemoteError::check(data.error_code) {

@@ -33,13 +33,13 @@ pub struct AnswerComparison {
     pub unreadable: Option<UnreadableBatch>,
 }
 
-/// The offset below which the records of an answer are committed or aborted.
+/// The offset below which the records of a response are committed or aborted.
 pub fn stable_end_of(data: &PartitionData) -> Offset {
     let known = Some(data.last_stable_offset).filter(|offset| *offset >= 0);
     Offset(known.unwrap_or(i64::MAX).min(data.high_watermark))
 }
 
-/// Returns the committed records in the answer to a fetch from `from` on with `read_committed`.
+/// Returns the committed records in the response to a fetch from `from` on with `read_committed`.
 pub fn committed_in(data: &PartitionData, from: Offset, skips: &[Offset]) -> Conversion {
     let aborted = data.aborted_transactions.iter().flatten();
     let aborted: Vec<_> = aborted.map(|it| (ProducerId(it.producer_id.0), Offset(it.first_offset))).collect();
@@ -54,7 +54,7 @@ pub fn skips_of(linked: &LinkedTopic, partition: PartitionId) -> Vec<Offset> {
     skipped.map(|(_, offset)| *offset).collect()
 }
 
-/// Compares the answer to a fetch with batches of a topic here that were read from the same offset.
+/// Compares the response to a fetch with batches of a topic here that were read from the same offset.
 ///
 /// Compaction keeps the last record of each key that is not deleted. So from `records_end` on, the end of the last record
 /// here, it excuses only the absence of deleted keys.
@@ -109,7 +109,7 @@ fn first_kept<I: Iterator<Item = Record>>(records: impl Fn() -> I, expired_ms: i
     records().find(|record| !is_deleted(record)).map(|record| record.offset)
 }
 
-/// The number of bytes of records in an answer.
+/// The number of bytes of records in a response.
 pub fn record_bytes(data: &PartitionData) -> usize {
     data.records.as_ref().map_or(0, Bytes::len)
 }

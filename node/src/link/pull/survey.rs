@@ -185,7 +185,7 @@ impl Listing {
         self.0.get(&step.copy.key()).cloned().unwrap_or_else(unavailable)
     }
 
-    /// The answer to a question for the start or the end of a log.
+    /// The response to a question for the start or the end of a log.
     pub fn bound(&self, step: &Step) -> Result<Offset, RemoteError> {
         self.get(step).and_then(|offset| if offset < Offset::ZERO { unavailable() } else { Ok(offset) })
     }

@@ -285,7 +285,7 @@ async fn abort_empty(
     RemoteError::check(remote.call(target, 0..=3, &end).await?.error_code)
 }
 
-/// Asks until the answer is yes, for at most [`COMPLETION_TIMEOUT`].
+/// Asks until the response is yes, for at most [`COMPLETION_TIMEOUT`].
 async fn poll<F: Future<Output = Result<bool, RemoteError>>>(ask: impl Fn() -> F) -> Result<(), RemoteError> {
     let deadline = Instant::now() + COMPLETION_TIMEOUT;
     let mut pause = POLL_MIN;

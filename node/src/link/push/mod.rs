@@ -195,7 +195,7 @@ fn opened_at(linked: &LinkedTopic, tp: TopicPartition) -> Offset {
     linked.opened_at.get(tp.partition.0 as usize).copied().unwrap_or(Offset::ZERO)
 }
 
-/// Reads a partition there from `from` on. Returns the bytes of the answer and their committed records, which cover no
+/// Reads a partition there from `from` on. Returns the bytes of the response and their committed records, which cover no
 /// offset at the end of the log and at an open transaction.
 async fn fetch(
     links: &Links,

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 /// Version 3 introduced idempotence; version 13 needs topic ids.
 pub(super) const PRODUCE_VERSIONS: RangeInclusive<i16> = 3..=11;
-/// Time for which a broker may wait for its replicas, and the time that its answer may take.
+/// Time for which a broker may wait for its replicas, and the time that its response may take.
 const REPLICATION_TIMEOUT_MS: i32 = 10_000;
 const PRODUCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size at which a request takes no further partition.
@@ -34,11 +34,11 @@ const ENTRY_BYTES: usize = 1 << 10;
 /// A request for one partition.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// Appends a batch. The answer is its offset.
+    /// Appends a batch. The response is its offset.
     Append(Bytes),
-    /// Appends markers, unless the request cannot be sent by `until`. The answer has no meaning.
+    /// Appends markers, unless the request cannot be sent by `until`. The response has no meaning.
     Mark { markers: Markers, until: Instant },
-    /// The answer is the high watermark.
+    /// The response is the high watermark.
     End,
 }
 
@@ -50,7 +50,7 @@ struct Job {
     topic: Arc<str>,
     partition: i32,
     ask: Ask,
-    answer: oneshot::Sender<Answer>,
+    response: oneshot::Sender<Answer>,
 }
 
 /// The partitions' end of the outbox.
@@ -79,18 +79,18 @@ impl Outbox {
     /// Sends a request to the partition's leader, once.
     pub async fn ask(&self, remote: &Remote, (topic, partition): (&Arc<str>, i32), ask: Ask) -> Answer {
         let broker = remote.leader(topic, partition).await?;
-        let (answer, answered) = oneshot::channel();
-        // A job that is dropped has no answer.
-        let _ = self.0.send((broker, Job { topic: topic.clone(), partition, ask, answer }));
-        let answer = answered.await.unwrap_or(Err(UNANSWERED));
-        if answer.as_ref().is_err_and(RemoteError::is_transient) {
+        let (response, answered) = oneshot::channel();
+        // A job that is dropped has no response.
+        let _ = self.0.send((broker, Job { topic: topic.clone(), partition, ask, response }));
+        let response = answered.await.unwrap_or(Err(UNANSWERED));
+        if response.as_ref().is_err_and(RemoteError::is_transient) {
             remote.forget(Target::Leader(topic, partition));
         }
-        answer
+        response
     }
 }
 
-/// The result for a partition that an answer leaves out.
+/// The result for a partition that a response leaves out.
 pub(super) const UNANSWERED: RemoteError = RemoteError::Code(ResponseError::RequestTimedOut);
 
 impl Ask {
@@ -169,7 +169,7 @@ async fn deliver(
     session: &mut Option<Session>,
     mut jobs: Vec<Job>,
 ) {
-    let answers = async {
+    let responses = async {
         let remote = remote?;
         if matches!(jobs[0].ask, Ask::End) {
             let partitions: Vec<_> = jobs.iter().map(|job| (&*job.topic, job.partition)).collect();
@@ -181,22 +181,22 @@ async fn deliver(
             None => remote.connect(broker).await?,
         };
         let is_late = |job: &Job| matches!(job.ask, Ask::Mark { until, .. } if Instant::now() >= until);
-        // The task of an ended leadership waits for no answer.
-        for job in jobs.extract_if(.., |job| job.answer.is_closed() || is_late(job)) {
+        // The task of an ended leadership waits for no response.
+        for job in jobs.extract_if(.., |job| job.response.is_closed() || is_late(job)) {
             let late = RemoteError::unreachable(open.address(), "the request could not be sent in time");
-            let _ = job.answer.send(Err(late));
+            let _ = job.response.send(Err(late));
         }
-        let answers = match jobs.first().map(|job| &job.ask) {
+        let responses = match jobs.first().map(|job| &job.ask) {
             None => Vec::new(),
             Some(Ask::Append(_)) => append(&open, &jobs).await?,
             Some(_) => mark(&open, &jobs).await?,
         };
         *session = Some(open);
-        Ok::<Vec<Answer>, RemoteError>(answers)
+        Ok::<Vec<Answer>, RemoteError>(responses)
     };
-    let answers = answers.await.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
-    for (job, answer) in jobs.into_iter().zip(answers) {
-        let _ = job.answer.send(answer);
+    let responses = responses.await.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
+    for (job, response) in jobs.into_iter().zip(responses) {
+        let _ = job.response.send(response);
     }
 }
 
@@ -216,16 +216,16 @@ async fn append(session: &Session, jobs: &[Job]) -> Result<Vec<Answer>, RemoteEr
         .with_topic_data(topics.into_iter().map(topic).collect());
     let response =
         session.call(session.version::<ProduceRequest>(PRODUCE_VERSIONS)?, &request, PRODUCE_TIMEOUT).await?;
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for topic in &response.responses {
         for one in &topic.partition_responses {
             let answer = RemoteError::check(one.error_code).map(|()| Offset(one.base_offset));
-            answers.insert((topic.name.as_str(), one.index), answer);
+            responses.insert((topic.name.as_str(), one.index), answer);
         }
     }
     Ok(jobs
         .iter()
-        .map(|job| answers.remove(&(&*job.topic, job.partition)).unwrap_or(Err(UNANSWERED)))
+        .map(|job| responses.remove(&(&*job.topic, job.partition)).unwrap_or(Err(UNANSWERED)))
         .collect())
 }
 

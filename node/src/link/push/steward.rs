@@ -103,7 +103,7 @@ impl Round<'_> {
         if self.image.links.topics_of(&self.link.name).all(|(_, linked)| linked.state.pulls()) {
             self.report(writes, Ok(()));
         } else if !self.link.paused && memory.watched_at.is_none_or(|at| at.elapsed() >= WATCH_INTERVAL) {
-            // Without an answer the problem stays as it was. The catalog reports a cluster that is unreachable.
+            // Without a response the problem stays as it was. The catalog reports a cluster that is unreachable.
             let watch = compare::unwatched_writes(self.links, &self.image, &self.link);
             if let Ok(Ok(found)) = timeout(WATCH_INTERVAL, watch).await {
                 self.report(

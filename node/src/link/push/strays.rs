@@ -121,8 +121,8 @@ pub async fn add(
 }
 
 async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<(), ServeError> {
-    let (answer, answered) = oneshot::channel();
-    let call = ProduceCall::new(1, Box::new(move |mut results| drop(answer.send(results.pop()))));
+    let (response, answered) = oneshot::channel();
+    let call = ProduceCall::new(1, Box::new(move |mut results| drop(response.send(results.pop()))));
     let deadline_ms = links.context.now_ms() + APPEND_TIMEOUT_MS;
     partition.prepare_append().await;
     partition

@@ -10,7 +10,7 @@ use strandline_http::Uri;
 use strandline_metadata::links::Secret;
 use tokio::time::Instant;
 
-/// Time limit for the identity provider's answer.
+/// Time limit for the identity provider's response.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// Largest answer.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -46,25 +46,25 @@ impl Tokens {
         let scope = scope.map(|scope| format!("&scope={}", form_encoded(scope))).unwrap_or_default();
         let form = format!("grant_type=client_credentials{scope}");
         let asked = Instant::now();
-        let answer = async {
+        let response = async {
             let client = context.access.provider_client().await?;
             client.post_form(url, &login, form, ANSWER_BYTES_MAX).await
         };
-        let answer = tokio::time::timeout(TIMEOUT, answer).await;
-        let answer = answer.map_err(|_| format!("{address} did not respond within {TIMEOUT:?}"))??;
+        let response = tokio::time::timeout(TIMEOUT, response).await;
+        let response = response.map_err(|_| format!("{address} did not respond within {TIMEOUT:?}"))??;
         let (token, reuse) =
-            parse(&answer).ok_or_else(|| format!("the response of {address} has no access_token"))?;
+            parse(&response).ok_or_else(|| format!("the response of {address} has no access_token"))?;
         *last = Some((token.clone(), asked + reuse));
         Ok(token)
     }
 }
 
-/// Returns the token of an answer, and the time for which it may be used.
-fn parse(answer: &[u8]) -> Option<(Secret, Duration)> {
-    let answer: serde_json::Value = serde_json::from_slice(answer).ok()?;
-    let token = answer.get("access_token")?.as_str()?;
+/// Returns the token of a response, and the time for which it may be used.
+fn parse(response: &[u8]) -> Option<(Secret, Duration)> {
+    let response: serde_json::Value = serde_json::from_slice(response).ok()?;
+    let token = response.get("access_token")?.as_str()?;
     let lifetime =
-        answer.get("expires_in").and_then(|seconds| seconds.as_u64()).unwrap_or(LIFETIME_DEFAULT_S);
+        response.get("expires_in").and_then(|seconds| seconds.as_u64()).unwrap_or(LIFETIME_DEFAULT_S);
     let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
     is_valid.then(|| (Secret::new(token), Duration::from_secs(lifetime / 2).min(REUSE_MAX)))
 }
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_token_is_used_for_half_of_its_lifetime_at_most() {
-        let reuse = |answer: &str| parse(answer.as_bytes()).map(|(_, reuse)| reuse.as_secs());
+        let reuse = |response: &str| parse(response.as_bytes()).map(|(_, reuse)| reuse.as_secs());
         assert_eq!(reuse(r#"{"access_token":"a.b","expires_in":100}"#), Some(50));
         assert_eq!(reuse(r#"{"access_token":"a.b","expires_in":18446744073709551615}"#), Some(300));
         assert_eq!(reuse(r#"{"access_token":"a\u0001b"}"#).or(reuse("[]")), None);

@@ -43,7 +43,7 @@ pub async fn ask<A: Message + Default>(
             return answer(links, call).await;
         }
         let broker = image.broker(node).ok_or_else(|| Status::unavailable("it is not registered"))?;
-        Ok(links.context.peers.client(node, &broker.endpoints.peer)?.link(call).await?.into_inner().answer)
+        Ok(links.context.peers.client(node, &broker.endpoints.peer)?.link(call).await?.into_inner().response)
     };
     let deadline = match kind {
         Kind::Status | Kind::ListLost => STATUS_DEADLINE,
@@ -55,7 +55,7 @@ pub async fn ask<A: Message + Default>(
         _ => ServeError::ClusterNotReady(format!("node {node} cannot respond: {why}")),
     };
     match tokio::time::timeout(deadline, asked).await {
-        Ok(Ok(answer)) => A::decode(answer).map_err(|error| failed(&error.to_string())),
+        Ok(Ok(response)) => A::decode(response).map_err(|error| failed(&error.to_string())),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
             Err(ServeError::LinkRefused(status.message().to_owned()))
         }
@@ -64,7 +64,7 @@ pub async fn ask<A: Message + Default>(
     }
 }
 
-/// Has every node answer that is in service, and this one. Returns the answers, and the ids of all other nodes that
+/// Has every node answer that is in service, and this one. Returns the responses, and the ids of all other nodes that
 /// have not been replaced.
 pub async fn ask_all<A: Message + Default>(
     links: &Arc<Links>,
@@ -80,19 +80,19 @@ pub async fn ask_all<A: Message + Default>(
             if !is_asked {
                 return (id, None);
             }
-            let answer = ask(links, image, id, kind, request).await;
-            (id, answer.inspect_err(|error| tracing::debug!(%error, "no response about links")).ok())
+            let response = ask(links, image, id, kind, request).await;
+            (id, response.inspect_err(|error| tracing::debug!(%error, "no response about links")).ok())
         });
     }
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut silent = Vec::new();
-    for (id, answer) in join_all(calls).await {
-        match answer {
-            Some(answer) => answers.push((id, answer)),
+    for (id, response) in join_all(calls).await {
+        match response {
+            Some(response) => responses.push((id, response)),
             None => silent.push(id.0),
         }
     }
-    (answers, silent)
+    (responses, silent)
 }
 
 /// Answers for this node. `FailedPrecondition` means that a retry fails again.

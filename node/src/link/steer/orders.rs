@@ -496,7 +496,7 @@ pub fn set_topics(image: &Image, link: &Link, changes: Vec<LinkTopicChange>) -> 
 
 async fn ask_metadata(remote: &Remote, topics: &[&str]) -> Result<Metadata, ServeError> {
     match tokio::time::timeout(THERE_DEADLINE, remote.metadata(Some(topics))).await {
-        Ok(answer) => answer.map_err(|error| refused(error.to_string())),
+        Ok(response) => response.map_err(|error| refused(error.to_string())),
         Err(_) => Err(refused(format!("the other cluster has not responded within {THERE_DEADLINE:?}"))),
     }
 }

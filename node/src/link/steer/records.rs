@@ -87,9 +87,9 @@ pub async fn list_lost(
     if !request.link.is_empty() {
         image.links.find(&request.link)?;
     }
-    let (answers, silent_nodes) =
+    let (responses, silent_nodes) =
         nodes::ask_all::<v1::ListLostResponse>(links, &image, Kind::ListLost, &request).await;
-    let mut ranges: Vec<_> = answers.into_iter().flat_map(|(_, answer)| answer.ranges).collect();
+    let mut ranges: Vec<_> = responses.into_iter().flat_map(|(_, response)| response.ranges).collect();
     // Several nodes may keep the records of one rewind, under the same id. The longest range has them all.
     ranges.sort_by(|a, b| (&a.id, b.end_offset).cmp(&(&b.id, a.end_offset)));
     ranges.dedup_by(|later, first| later.id == first.id && later.first_offset >= first.first_offset);

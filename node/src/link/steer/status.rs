@@ -23,12 +23,12 @@ pub async fn gather(links: &Arc<Links>, image: &Image, link: &str) -> Vec<v1::Li
         return Vec::new();
     }
     let request = v1::LinkStatusRequest { link: link.to_owned(), confirmed: false };
-    let (mut answers, silent) =
+    let (mut responses, silent) =
         nodes::ask_all::<v1::LinkStatusResponse>(links, image, Kind::Status, &request).await;
     let merge_link = |link: &Arc<Link>| {
-        let parts = answers.iter_mut().filter_map(|(node, answer)| {
-            let at = answer.links.iter().position(|part| part.cluster_id_there == *link.cluster_id)?;
-            Some((*node, answer.links.swap_remove(at)))
+        let parts = responses.iter_mut().filter_map(|(node, response)| {
+            let at = response.links.iter().position(|part| part.cluster_id_there == *link.cluster_id)?;
+            Some((*node, response.links.swap_remove(at)))
         });
         v1::LinkInfo { silent_nodes: silent.clone(), ..merge(image, link, parts.collect()) }
     };

@@ -22,7 +22,7 @@ use strandline_wire::v1;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two questions for the producers that still write there.
 const WRITERS_INTERVAL_MS: u64 = 1_000;
-/// Time for their answers.
+/// Time for their responses.
 const WRITERS_DEADLINE: Duration = Duration::from_millis(500);
 /// Most partitions whose producers are asked for at once, and most producers named for one.
 const WRITERS_PARTITIONS_MAX: usize = 32;
@@ -249,10 +249,11 @@ async fn producers(remote: &Remote, topic: &str, partition: i32, since_ms: i64) 
     let name = StrBytes::from_string(topic.to_owned());
     let asked = TopicRequest::default().with_name(name.into()).with_partition_indexes(vec![partition]);
     let request = DescribeProducersRequest::default().with_topics(vec![asked]);
-    let Ok(answer) = remote.call(Target::Leader(topic, partition), 0..=0, &request).await else {
+    let Ok(response) = remote.call(Target::Leader(topic, partition), 0..=0, &request).await else {
         return Vec::new();
     };
-    let all = answer.topics.iter().flat_map(|topic| &topic.partitions).flat_map(|one| &one.active_producers);
+    let all =
+        response.topics.iter().flat_map(|topic| &topic.partitions).flat_map(|one| &one.active_producers);
     let recent = all.filter(|producer| producer.last_timestamp >= since_ms).take(WRITERS_MAX);
     recent.map(|producer| format!("producer {}", producer.producer_id.0)).collect()
 }

@@ -26,9 +26,9 @@ use strandline_wire::peer::{Introduction, ProbeReply};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Time for the answers of a majority before the node takes part in Raft. It does not register without them.
+/// Time for the responses of a majority before the node takes part in Raft. It does not register without them.
 pub const PATIENCE: Duration = Duration::from_millis(250);
-/// Time for the answers of the nodes of `--join`, if this node alone is its cluster.
+/// Time for the responses of the nodes of `--join`, if this node alone is its cluster.
 const PATIENCE_ALONE: Duration = Duration::from_secs(1);
 /// The same if this node was recovered: another one may have been, too, and nobody asks again later.
 const PATIENCE_RECOVERED: Duration = Duration::from_secs(5);
@@ -49,14 +49,14 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
     };
     let own = context.clone();
     let read_runs = context.reads.run(move || own.identity.read_runs(&*own.env.disk(), &own.config.data_dir));
-    let (read, (answers, enough)) = tokio::join!(read_runs, ask(context, &own_cluster, patience));
+    let (read, (responses, enough)) = tokio::join!(read_runs, ask(context, &own_cluster, patience));
     read.ok_or(RunError::Stopped)?.map_err(|error| RunError::Storage(error.to_string()))?;
     context.identity.unconfirmed.store(!enough, Ordering::Release);
     let (ours, foreign): (Vec<&Answer>, Vec<&Answer>) =
-        answers.iter().partition(|answer| answer.reply.cluster_id == own_cluster);
+        responses.iter().partition(|response| response.reply.cluster_id == own_cluster);
     if ours.is_empty()
         && let Some(other) =
-            foreign.iter().find(|answer| answer.is_joined && !answer.reply.cluster_id.is_empty())
+            foreign.iter().find(|response| response.is_joined && !response.reply.cluster_id.is_empty())
     {
         return Err(RunError::WrongDirectory(format!(
             "the data directory {} belongs to cluster {own_cluster}, but --join names a node of cluster {} \
@@ -74,7 +74,7 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
     let directory = context.store.directory_id().to_string();
     let newest = ours
         .iter()
-        .map(|answer| &answer.reply)
+        .map(|response| &response.reply)
         .filter(|reply| reply.asker_directory == directory && reply.metadata_index >= image.index)
         .max_by_key(|reply| reply.metadata_index);
     match newest.map_or(Verdict::Free, |newest| judge(context, newest)) {
@@ -82,10 +82,10 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
         Verdict::Older(other, run) => succeed(context, &other, run).await?,
         Verdict::Ask(other) => wait_until_gone(context, &other).await?,
     }
-    note_older_copy(context, ours.iter().map(|answer| &answer.reply))?;
+    note_older_copy(context, ours.iter().map(|response| &response.reply))?;
     if context.raft.loss().is_some() {
-        for answer in &ours {
-            context.raft.learn_address(answer.reply.broker_id, &answer.address);
+        for response in &ours {
+            context.raft.learn_address(response.reply.broker_id, &response.address);
         }
     }
     Ok(())
@@ -160,20 +160,20 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
         .collect();
     let late = tokio::time::sleep(patience);
     tokio::pin!(late);
-    let mut answers: Vec<Answer> = Vec::new();
+    let mut responses: Vec<Answer> = Vec::new();
     loop {
-        let heard = |answer: &&Answer| {
-            answer.reply.cluster_id == own_cluster && voters.contains(&answer.reply.broker_id)
+        let heard = |response: &&Answer| {
+            response.reply.cluster_id == own_cluster && voters.contains(&response.reply.broker_id)
         };
         let heard =
-            answers.iter().filter(heard).map(|answer| answer.reply.broker_id).collect::<BTreeSet<_>>();
+            responses.iter().filter(heard).map(|response| response.reply.broker_id).collect::<BTreeSet<_>>();
         let enough = match voters.is_empty() {
             true if was_recovered => false,
-            true => joined.is_empty() || answers.iter().any(|answer| answer.is_joined),
+            true => joined.is_empty() || responses.iter().any(|response| response.is_joined),
             false => (heard.len() + usize::from(has_vote)) * 2 > voters.len() + usize::from(has_vote),
         };
         if enough && unheard.is_empty() {
-            return (answers, true);
+            return (responses, true);
         }
         if enough && !voters.is_empty() {
             let soon = late.deadline().min(Instant::now() + PATIENCE);
@@ -183,13 +183,13 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
         let enough = enough || voters.is_empty();
         tokio::select! {
             biased;
-            answer = waiting.next() => {
-                let Some((address, reply)) = answer else { return (answers, enough) };
+            response = waiting.next() => {
+                let Some((address, reply)) = response else { return (responses, enough) };
                 unheard.remove(&address);
                 let is_joined = joined.contains(&address);
-                answers.extend(reply.map(|reply| Answer { address, is_joined, reply }));
+                responses.extend(reply.map(|reply| Answer { address, is_joined, reply }));
             }
-            () = &mut late => return (answers, enough),
+            () = &mut late => return (responses, enough),
         }
     }
 }
@@ -234,7 +234,8 @@ fn learn_addresses(context: &Context, ours: &[&Answer]) {
 /// while this one was down, this node must not help to elect a leader for the old metadata.
 async fn follow_recovery(context: &Context, ours: &[&Answer]) {
     let own = recovered_times(context.raft.term().await);
-    let recovered = ours.iter().map(|answer| &answer.reply).filter(|reply| recovered_times(reply.term) > own);
+    let recovered =
+        ours.iter().map(|response| &response.reply).filter(|reply| recovered_times(reply.term) > own);
     if let Some(newest) = recovered.max_by_key(|reply| reply.term) {
         let text = "the cluster was recovered from the metadata of another node while this one was down; \
             this node takes over the recovered metadata";
@@ -251,9 +252,9 @@ async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), 
     if !is_alone || context.raft.loss().is_some() || recovered_times(context.raft.term().await) == 0 {
         return Ok(());
     }
-    let confirmed = ours.iter().map(|answer| async move {
-        let reply = context.peers.probe_confirmed(&answer.address, context.id.0, PATIENCE_RECOVERED).await;
-        reply.is_ok().then_some(answer)
+    let confirmed = ours.iter().map(|response| async move {
+        let reply = context.peers.probe_confirmed(&response.address, context.id.0, PATIENCE_RECOVERED).await;
+        reply.is_ok().then_some(response)
     });
     let confirmed = futures::future::join_all(confirmed).await;
     let Some(Answer { address, reply, .. }) = confirmed.into_iter().flatten().next() else { return Ok(()) };

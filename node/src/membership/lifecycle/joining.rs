@@ -93,7 +93,7 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
                 last = reply.message;
             }
             Ok(Ok(reply)) if !reply.retriable => return Err(RunError::JoinRefused(reply.message)),
-            // The answer may come from a former leader that is cut off from the nodes that know the next one.
+            // The response may come from a former leader that is cut off from the nodes that know the next one.
             Ok(Ok(reply)) => {
                 last = reply.message;
                 // The leader's name may have led to another node, which then refers to that same name.

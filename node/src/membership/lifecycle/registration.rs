@@ -29,7 +29,7 @@ pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Broker
     let read = move || own.identity.read_runs(&*own.env.disk(), &own.config.data_dir);
     let read = context.reads.run(read).await.ok_or(RunError::Stopped)?;
     read.map_err(|error| RunError::Storage(error.to_string()))?;
-    // A registration needs a majority as well, so that waiting for its answers costs nothing.
+    // A registration needs a majority as well, so that waiting for its responses costs nothing.
     // The first rounds are short, so that one silent voter does not hide others that have started meanwhile.
     let mut patience = claim::PATIENCE;
     while context.identity.unconfirmed.load(Ordering::Acquire) && !context.stopping.is_cancelled() {
@@ -133,7 +133,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
 pub fn holds_registration(context: &Arc<Context>, image: &Image) -> bool {
     match standing_of(context, image) {
         Standing::Current => true,
-        // A registration that was proposed twice, because its first answer was lost, may be applied twice.
+        // A registration that was proposed twice, because its first response was lost, may be applied twice.
         Standing::Repeated(epoch) => {
             tracing::info!(%epoch, "the registration was applied twice");
             context.set_broker_epoch(epoch);

@@ -34,7 +34,7 @@ pub struct ListenerTls {
     pub config: Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
     /// Whether connections without TLS are served as well.
     pub optional: bool,
-    /// The answer to clients without TLS.
+    /// The response to clients without TLS.
     pub farewell: Farewell,
     /// Kind of peer that connects here.
     pub other: Other,

@@ -105,10 +105,10 @@ async fn exchange(tls: &NodeTls, to: &NodeTls) -> io::Result<ServedIo> {
         io.write_all(b"hello").await?;
         io.flush().await?;
         // A server that refuses the certificate says so after the handshake of TLS 1.3.
-        let mut answer = [0; 2];
-        io.read_exact(&mut answer).await?;
+        let mut response = [0; 2];
+        io.read_exact(&mut response).await?;
         // Without TLS, the client reads the first bytes of an alert.
-        if answer == *b"ok" { Ok(()) } else { Err(io::Error::other("refused")) }
+        if response == *b"ok" { Ok(()) } else { Err(io::Error::other("refused")) }
     };
     let serve = async {
         loop {
@@ -217,7 +217,7 @@ async fn clients_that_expect_the_opposite_get_an_answer_that_they_understand() {
     let ca = Authority::new();
     ca.issue("node", "node-1", &["strandline-node", "localhost"], VALID);
     let tls = ca.tls("node", |_| {});
-    for (listener, answer) in [("HTTP", &b"HTTP/1.1 400"[..]), ("KAFKA", &[21, 3, 1])] {
+    for (listener, response) in [("HTTP", &b"HTTP/1.1 400"[..]), ("KAFKA", &[21, 3, 1])] {
         let (mut acceptor, address) = listen(tls.listener(listener)).await;
         let talk = async {
             let mut client = TcpStream::connect(&address).await.unwrap();
@@ -227,7 +227,7 @@ async fn clients_that_expect_the_opposite_get_an_answer_that_they_understand() {
             read
         };
         let read = beside(&mut acceptor, talk).await;
-        assert!(read.starts_with(answer), "{read:?}");
+        assert!(read.starts_with(response), "{read:?}");
     }
     let (mut acceptor, address) = listen(None).await;
     let config = tls.peers.as_ref().unwrap().current().client.clone();

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! No check answers the producer. The leader uses the [`Verdict`] only after its own checks, and the log refuses single
-//! records only after it has checked the producer's sequence: a retry gets the answer of its first copy.
+//! records only after it has checked the producer's sequence: a retry gets the response of its first copy.
 
 mod budget;
 mod intake;

@@ -323,8 +323,8 @@ impl Fetcher {
         if !head.refusal.is_empty() {
             return Err(io::Error::other(head.refusal));
         }
-        for answer in &head.partitions {
-            let size = answer.batch_bytes as usize;
+        for response in &head.partitions {
+            let size = response.batch_bytes as usize;
             if size > body.len() {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
@@ -332,18 +332,18 @@ impl Fetcher {
                 ));
             }
             let batches = body.split_to(size);
-            let Ok(topic) = Uuid::from_slice(&answer.topic_id) else { continue };
-            let tp = TopicPartition { topic: TopicId(topic), partition: PartitionId(answer.partition) };
+            let Ok(topic) = Uuid::from_slice(&response.topic_id) else { continue };
+            let tp = TopicPartition { topic: TopicId(topic), partition: PartitionId(response.partition) };
             let partition = self.state.lock().partitions.get(&tp).cloned();
             let Some(partition) = partition else { continue };
-            match partition.replica_data(self.leader, answer, &batches) {
+            match partition.replica_data(self.leader, response, &batches) {
                 next @ (NextFetch::Now | NextFetch::AfterFlush) => {
                     let mut delay = false;
                     if super::copies(&image, tp, context.id) {
                         let end = partition.offsets().log_end.0;
-                        self.count_copied(context, tp, answer, end);
+                        self.count_copied(context, tp, response, end);
                         // With all visible records it may be joining the ISR, and producers wait for it.
-                        let lacks_visible = end < answer.high_watermark;
+                        let lacks_visible = end < response.high_watermark;
                         delay = lacks_visible && context.copying.receiving.pause().is_some();
                     }
                     if delay {
@@ -370,13 +370,13 @@ impl Fetcher {
         &self,
         context: &Context,
         tp: TopicPartition,
-        answer: &ReplicaDataPartition,
+        response: &ReplicaDataPartition,
         log_end: i64,
     ) {
-        let before = self.state.lock().copied.insert(tp, answer.high_watermark);
-        let new = answer.high_watermark - before.unwrap_or(answer.high_watermark);
-        let received = (log_end - answer.base_offset).max(1);
-        let bytes = u64::from(answer.batch_bytes);
+        let before = self.state.lock().copied.insert(tp, response.high_watermark);
+        let new = response.high_watermark - before.unwrap_or(response.high_watermark);
+        let received = (log_end - response.base_offset).max(1);
+        let bytes = u64::from(response.batch_bytes);
         context.copying.receiving.spend(bytes, bytes * new.max(0) as u64 / received as u64);
     }
 

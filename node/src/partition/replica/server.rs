@@ -44,8 +44,8 @@ pub async fn serve(broker: Arc<Broker>, io: BoxedIo) -> io::Result<()> {
         .map_err(|_| timed_out("a replication stream begins with a request"))??
         .ok_or(io::ErrorKind::UnexpectedEof)?;
     if let Some(refusal) = refused(broker.context(), &first) {
-        let answer = ReplicaData { refusal: refusal.clone(), ..Default::default() };
-        let _ = tokio::time::timeout(REFUSAL_DEADLINE, writer.send(&answer, Vec::new())).await;
+        let response = ReplicaData { refusal: refusal.clone(), ..Default::default() };
+        let _ = tokio::time::timeout(REFUSAL_DEADLINE, writer.send(&response, Vec::new())).await;
         return Err(io::Error::other(refusal));
     }
     let session = Arc::new(ReplicaSession::new(BrokerId(first.broker_id), BrokerEpoch(first.broker_epoch)));
@@ -204,7 +204,7 @@ impl Data {
             }
             let ready = self.session.take();
             self.turns.add(ready.partitions);
-            let mut partitions = ready.answers;
+            let mut partitions = ready.responses;
             let mut batches = Vec::new();
             self.add_ready_partitions(&mut partitions, &mut batches);
             if !partitions.is_empty() {
@@ -229,16 +229,16 @@ impl Data {
                 continue;
             }
             let room = MAX_PARTITION_BYTES.min(MAX_MESSAGE_BYTES - bytes);
-            let Some((answer, read)) = partition.take_replica_data(&self.session, room) else { continue };
-            bytes += answer.batch_bytes as usize;
-            self.turns.served(tp, answer.batch_bytes as usize);
+            let Some((response, read)) = partition.take_replica_data(&self.session, room) else { continue };
+            bytes += response.batch_bytes as usize;
+            self.turns.served(tp, response.batch_bytes as usize);
             if copies {
                 let (log_bytes, _) = partition.size_and_lag();
-                self.count_copied(tp, log_bytes, answer.batch_bytes.into());
+                self.count_copied(tp, log_bytes, response.batch_bytes.into());
             } else {
                 self.copied.remove(&tp);
             }
-            partitions.push(answer);
+            partitions.push(response);
             batches.extend(read);
         }
     }

@@ -36,14 +36,14 @@ pub struct ReplicaSession {
 struct Ready {
     partitions: BTreeSet<TopicPartition>,
     /// Responses without data (refusals, divergence).
-    answers: Vec<ReplicaDataPartition>,
+    responses: Vec<ReplicaDataPartition>,
 }
 
 /// Content of the next message.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub partitions: Vec<TopicPartition>,
-    pub answers: Vec<ReplicaDataPartition>,
+    pub responses: Vec<ReplicaDataPartition>,
 }
 
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
@@ -77,21 +77,21 @@ impl ReplicaSession {
         }
     }
 
-    pub fn answer(&self, answer: ReplicaDataPartition) {
+    pub fn answer(&self, response: ReplicaDataPartition) {
         // Bounded by the stream's reader, which checks their number before it accepts more requests.
-        self.ready.lock().answers.push(answer);
+        self.ready.lock().responses.push(response);
         self.notify.notify_one();
     }
 
     /// Number of responses that wait to be sent.
     pub fn answers(&self) -> usize {
-        self.ready.lock().answers.len()
+        self.ready.lock().responses.len()
     }
 
     /// Takes what there is to send.
     pub fn take(&self) -> Batch {
-        let Ready { partitions, answers } = std::mem::take(&mut *self.ready.lock());
-        Batch { partitions: partitions.into_iter().collect(), answers }
+        let Ready { partitions, responses } = std::mem::take(&mut *self.ready.lock());
+        Batch { partitions: partitions.into_iter().collect(), responses }
     }
 
     /// Waits until there may be something new to send. Cancel safe.

@@ -79,8 +79,8 @@ impl Partition {
     /// transaction is open in the metadata, where it must be aborted for all of its partitions.
     pub async fn abort_locally(&self, producer: ProducerId, epoch: ProducerEpoch) -> Result<(), ServeError> {
         self.prepare_append().await;
-        let (answer, answered) = oneshot::channel();
-        let call = ProduceCall::new(1, Box::new(move |mut results| drop(answer.send(results.pop()))));
+        let (response, answered) = oneshot::channel();
+        let call = ProduceCall::new(1, Box::new(move |mut results| drop(response.send(results.pop()))));
         let completion = call.completion(0);
         self.event(|state, deferred| {
             let ended = self.transaction_writer(state, deferred).end_unless_agreed(producer, epoch);

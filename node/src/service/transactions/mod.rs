@@ -104,7 +104,7 @@ impl Caller {
         // The image from before the waits, so that a producer that has begun during them is not fenced.
         let begin = Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index, owner };
         let reply = service.propose_unless_outdated(begin).await?;
-        // A successor's markers must not delay the answer.
+        // A successor's markers must not delay the response.
         let is_replaced = |image: &Image| image.transactions.held_by(id, reply.identity).is_err();
         let is_settled = |image: &Image| !image.transactions.is_closing(id) || is_replaced(image);
         service.await_markers(reply.index, deadline, is_settled).await?;

@@ -28,10 +28,10 @@ fn a_schema_that_one_caller_has_used_stays_hidden_from_the_others() {
     // Each request of the administrator fills a cache just before that of the user.
     for _ in 0..3 {
         assert_eq!(admin("GET", decoded, "").expect(200)["events"][1]["value"]["salary"], 5);
-        let answer = read();
-        let events = &answer.expect(200)["events"];
+        let response = read();
+        let events = &response.expect(200)["events"];
         assert_eq!(events[0]["valueSchema"]["id"], own, "the topic's subject is readable");
-        assert!(events[1]["valueError"].is_string() && !answer.body.contains("salary"), "{answer:?}");
+        assert!(events[1]["valueError"].is_string() && !response.body.contains("salary"), "{response:?}");
         admin("POST", records, &pay).expect(200);
         let refused = http_as(&cluster, "bob", "x", "POST", records, &pay).expect(404);
         assert_eq!(refused["type"], "/docs#unknown-schema");

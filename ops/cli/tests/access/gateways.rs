@@ -100,8 +100,8 @@ fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
     let gateway = Gateway::start_with(&cluster.bootstrap(), &["--user", "web", "--password-file", &password]);
     let ann = ["authorization: Basic YW5uOng="];
     wait_for("the gateway to name its own missing right", || {
-        let answer = http::request(&gateway.address, "POST", "/produce", &ann, r#"{"value":1}"#);
-        answer.expect(503)["type"] == "/docs#gateway-not-allowed"
+        let response = http::request(&gateway.address, "POST", "/produce", &ann, r#"{"value":1}"#);
+        response.expect(503)["type"] == "/docs#gateway-not-allowed"
     });
 }
 
@@ -112,8 +112,8 @@ fn a_session_writes_only_from_the_gateways_pages_and_other_callers_from_anywhere
     let form = format!("user=admin&password={}", ADMIN_PASSWORD.replace(' ', "+"));
     let mut cookie = None;
     wait_for("the login", || {
-        let answer = http::request(&address, "POST", "/login", &[], &form);
-        cookie = answer.header("set-cookie").and_then(|line| line.split(';').next()).map(str::to_owned);
+        let response = http::request(&address, "POST", "/login", &[], &form);
+        cookie = response.header("set-cookie").and_then(|line| line.split(';').next()).map(str::to_owned);
         cookie.is_some()
     });
     let cookie = format!("cookie: {}", cookie.expect("it is there"));
@@ -158,8 +158,8 @@ fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);
     let serves = |path: &str| {
-        let answer = || http::try_request(&address, "GET", path, &[], "");
-        wait_for(path, || answer().is_ok_and(|answer| answer.status == 200));
+        let response = || http::try_request(&address, "GET", path, &[], "");
+        wait_for(path, || answer().is_ok_and(|response| response.status == 200));
     };
     let node = Node::start(&first);
     serves("/metrics");
@@ -181,7 +181,7 @@ fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
     let other = Node::start(&flags[1]);
     let alone = Gateway::start(&format!("127.0.0.1:{}", first.grpc));
     let status = |gateway: &str| {
-        http::try_request(gateway, "GET", "/v1/topics", &[], "").map_or(0, |answer| answer.status)
+        http::try_request(gateway, "GET", "/v1/topics", &[], "").map_or(0, |response| response.status)
     };
     for gateway in [&address, &alone.address] {
         wait_for("the open cluster to answer", || status(gateway) == 200);

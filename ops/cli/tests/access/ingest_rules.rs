@@ -28,11 +28,11 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
     ] {
         assert_eq!(http::request(&cluster.http(), method, path, &[], body).status, 401, "{method} {path}");
         for user in ["viewer", "operator", "editor"] {
-            let answer = http_as(&cluster, user, "x", method, path, body);
+            let response = http_as(&cluster, user, "x", method, path, body);
             assert_eq!(
-                answer.status,
+                response.status,
                 if allowed.contains(&user) { 200 } else { 403 },
-                "{user} {method} {path}: {answer:?}"
+                "{user} {method} {path}: {response:?}"
             );
         }
     }
@@ -51,9 +51,9 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
     let flags = ["--user", "web", "--password-file", &password, "--ingest-config", &rules];
     let gateway = Gateway::start_with(&cluster.bootstrap(), &flags);
     let is_read_as = |number: u32, client: &str| {
-        let answer =
+        let response =
             http_at(&gateway.address, "admin", ADMIN_PASSWORD, "POST", "/api/events", &event(number)).json();
-        answer["results"][0]["event"]["clientId"] == client
+        response["results"][0]["event"]["clientId"] == client
     };
     wait_for("the gateway to use its file", || is_read_as(1, "file"));
     let status = http_at(&gateway.address, "admin", ADMIN_PASSWORD, "GET", "/get_status", "").expect(200);

@@ -40,9 +40,9 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
 
     // HTTP has the same account.
     let http = |user, password, method, path: &str, body: &str| {
-        let answer = doors::http_as(&cluster, user, password, method, path, body);
-        assert_eq!(answer.status, 200, "{method} {path}: {answer:?}");
-        answer.body
+        let response = doors::http_as(&cluster, user, password, method, path, body);
+        assert_eq!(response.status, 200, "{method} {path}: {response:?}");
+        response.body
     };
     let throttled = |request: &str| {
         let page = http("admin", ADMIN_PASSWORD, "GET", "/metrics", "");
@@ -91,7 +91,7 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
     flags.more.extend(certificate_flags(directory.path()));
     let _node = Node::start(&flags);
     wait_for("the node", || {
-        http::try_request(&address, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
+        http::try_request(&address, "GET", "/readyz", &[], "").is_ok_and(|response| response.status == 200)
     });
     let client = crate::common::client_builder().bootstrap(format!("127.0.0.1:{}", flags.grpc));
     let client = client.tls(Tls::new().ca_file(directory.path().join("ca.pem"))).connect().await;

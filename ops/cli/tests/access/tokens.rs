@@ -111,8 +111,8 @@ fn a_token_names_its_user_in_the_configured_claim_and_its_faults_are_named() {
         (r#""preferred_username":"billing""#.to_owned(), "the token has no exp"),
         (format!(r#""preferred_username":"billing","exp":"{exp}""#), "exp is not a number"),
     ] {
-        let answer = ask(&claims);
-        assert!(answer.contains(says), "{claims}: {answer}");
+        let response = ask(&claims);
+        assert!(response.contains(says), "{claims}: {response}");
     }
 }
 

@@ -45,11 +45,11 @@ fn a_gateway_without_a_cluster_is_alive_and_not_ready() {
     let nobody = format!("127.0.0.1:{}", common::free_ports(1));
     let gateway = Gateway::start(&nobody);
     http::get(&gateway.address, "/healthz").expect(200);
-    let answer = http::get(&gateway.address, "/readyz");
-    let problem = answer.expect(503);
+    let response = http::get(&gateway.address, "/readyz");
+    let problem = response.expect(503);
     assert_eq!(problem["may_have_happened"], false);
     assert!(problem["hint"].as_str().is_some_and(|hint| hint.contains("nodes")), "{problem}");
-    assert_eq!(answer.header("retry-after"), Some("1"));
+    assert_eq!(response.header("retry-after"), Some("1"));
 }
 
 /// Returns the next message of a stream of server-sent events that `wanted` accepts.

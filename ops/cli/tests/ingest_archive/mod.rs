@@ -22,13 +22,13 @@ pub fn config(directory: &Path, name: &str, format: &str) -> String {
     path.display().to_string()
 }
 
-/// Waits until a request has this status and its answer fits, and returns the answer.
+/// Waits until a request has this status and its response fits, and returns the response.
 fn until(gateway: &Gateway, path: &str, status: u16, fits: impl Fn(&Value) -> bool) -> Value {
     let mut found = Value::Null;
     wait_for(&format!("the expected answer to {path}"), || {
-        let answer = http::get(&gateway.address, path);
-        found = answer.json();
-        answer.status == status && fits(&found)
+        let response = http::get(&gateway.address, path);
+        found = response.json();
+        response.status == status && fits(&found)
     });
     found
 }
@@ -39,7 +39,7 @@ fn listed(gateway: &Gateway, tenant: &str, count: usize) -> Value {
         .take()
 }
 
-/// Checks that the first answer with sums has the expected ones.
+/// Checks that the first response with sums has the expected ones.
 fn assert_sums(gateway: &Gateway, tenant: &str, expected: &Value) {
     assert_eq!(&until(gateway, &format!("{SUMS}&tenant={tenant}"), 200, |_| true), expected);
 }
@@ -47,9 +47,9 @@ fn assert_sums(gateway: &Gateway, tenant: &str, expected: &Value) {
 fn send(gateway: &Gateway, query: &str, body: &str) -> Value {
     let mut found = Value::Null;
     wait_for("the results of events", || {
-        let answer = http::post(&gateway.address, &format!("/api/events?{query}"), body);
-        found = answer.json();
-        answer.status == 200
+        let response = http::post(&gateway.address, &format!("/api/events?{query}"), body);
+        found = response.json();
+        response.status == 200
     });
     found
 }

@@ -4,7 +4,7 @@ use super::*;
 
 const TABLE: &str = "Date,Client,Amount (EUR),Quantity\n2024-02-01,a,1250.50,1\n2024-02-02,a,80,2\n";
 
-/// Count and sum in the first answer.
+/// Count and sum in the first response.
 fn totals(gateway: &Gateway, tenant: &str) -> String {
     let group =
         &until(gateway, &format!("/api/aggregations?tenant={tenant}"), 200, |_| true)["aggregations"][0];

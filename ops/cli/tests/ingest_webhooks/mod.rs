@@ -35,9 +35,9 @@ fn change(webhooks: &[Value]) -> String {
 }
 
 fn post(gateway: &Gateway, path: &str, body: &str) -> Value {
-    let answer = http::request(&gateway.address, "POST", path, &["content-type: application/json"], body);
-    assert!((200..300).contains(&answer.status), "{path}: {answer:?}");
-    answer.json()
+    let response = http::request(&gateway.address, "POST", path, &["content-type: application/json"], body);
+    assert!((200..300).contains(&response.status), "{path}: {response:?}");
+    response.json()
 }
 
 fn reject(gateway: &Gateway, numbers: Range<u32>) {
@@ -50,8 +50,8 @@ fn clients(numbers: Range<u32>) -> BTreeSet<String> {
 }
 
 fn state(gateway: &Gateway, name: &str) -> Value {
-    let answer = http::get(&gateway.address, "/api/webhooks").expect(200);
-    let mut all = answer["webhooks"].as_array().expect("a list").iter();
+    let response = http::get(&gateway.address, "/api/webhooks").expect(200);
+    let mut all = response["webhooks"].as_array().expect("a list").iter();
     all.find(|webhook| webhook["name"] == name).cloned().unwrap_or_default()
 }
 

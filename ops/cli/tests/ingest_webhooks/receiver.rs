@@ -16,7 +16,7 @@ pub const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 pub struct Call {
     pub id: String,
     pub body: Value,
-    /// The answer; `None` if the request was left waiting.
+    /// The response; `None` if the request was left waiting.
     pub status: Option<u16>,
 }
 
@@ -33,7 +33,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Starts a receiver whose `policy` chooses the status for a body, or `None` for no answer.
+    /// Starts a receiver whose `policy` chooses the status for a body, or `None` for no response.
     pub fn start(policy: impl FnMut(&Value) -> Option<u16> + Send + 'static) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -90,8 +90,8 @@ fn serve(mut stream: BufReader<TcpStream>, state: &Mutex<State>) -> Option<()> {
         state.calls.push(Call { id, body, status });
         drop(state);
         if let Some(status) = status {
-            let answer = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
-            stream.get_mut().write_all(answer.as_bytes()).ok()?;
+            let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
+            stream.get_mut().write_all(response.as_bytes()).ok()?;
         }
     }
 }

@@ -57,8 +57,12 @@ pub fn each_level_accepts_exactly_what_it_promises(address: &str) {
                 let check = http::post(address, &path, &candidate.to_string()).expect(200);
                 assert_eq!(check["is_compatible"], accepts, "{subject}, {level}: {check}");
                 assert_eq!(check["messages"] == json!([]), accepts, "{subject}, {level}: {check}");
-                let answer = register(address, &subject, &candidate);
-                assert_eq!(answer.status, if accepts { 200 } else { 409 }, "{subject}, {level}: {answer:?}");
+                let response = register(address, &subject, &candidate);
+                assert_eq!(
+                    response.status,
+                    if accepts { 200 } else { 409 },
+                    "{subject}, {level}: {response:?}"
+                );
                 if accepts {
                     let path = format!("/subjects/{subject}/versions/latest");
                     http::request(address, "DELETE", &path, &[], "").expect(200);

@@ -14,7 +14,7 @@ fn start(flags: &[&str]) -> (Single, String) {
     let address = format!("127.0.0.1:{}", free_ports(1));
     let node = Single::start(&[&["--listen-http", &address], flags].concat());
     wait_for("the registry to answer", || {
-        http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|answer| answer.status == 200)
+        http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|response| response.status == 200)
     });
     (node, address)
 }
@@ -104,8 +104,8 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
     for kind in [v1, "application/json; charset=utf-8", "application/octet-stream"] {
         let header = format!("content-type: {kind}");
         let body = format!("\u{feff}{}", fixed(1));
-        let answer = http::request(&address, "POST", "/subjects/s/versions", &[&header], &body);
-        assert_eq!(answer.expect(200)["id"], 1, "{kind}");
+        let response = http::request(&address, "POST", "/subjects/s/versions", &[&header], &body);
+        assert_eq!(response.expect(200)["id"], 1, "{kind}");
     }
     let cluster = &http::get(&address, "/v1/metadata/id").expect(200)["scope"]["clusters"];
     assert_eq!(cluster["kafka-cluster"], node.cli.json(&["cluster", "status"])["cluster_id"]);
@@ -147,15 +147,15 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
         let text = json!({"title": noise.collect::<String>()}).to_string();
         register(&address, &format!("noise-{seed}"), &json!({"schemaType": "JSON", "schema": text}))
     });
-    let full = filling.find(|answer| answer.status != 200).expect("a refusal").expect(500);
+    let full = filling.find(|response| response.status != 200).expect("a refusal").expect(500);
     assert_eq!(full["error_code"], 50001);
     assert!(full["message"].as_str().is_some_and(|text| text.contains("registry.max.bytes")), "{full}");
     let refused = |header: &str| http::request(&address, "POST", "/subjects/s/versions", &[header], "");
     assert_eq!(refused("content-length: 99999999").expect(413)["error_code"], 413);
     assert_eq!(refused("content-encoding: gzip").expect(415)["error_code"], 415);
     assert_eq!(refused("sec-fetch-site: cross-site").expect(403)["error_code"], 40301);
-    let mut answers = (0..10_000).map(|_| http::get(&address, "/schemas/types"));
-    let overload = answers.find(|answer| answer.status != 200).expect("a refusal");
+    let mut responses = (0..10_000).map(|_| http::get(&address, "/schemas/types"));
+    let overload = responses.find(|response| response.status != 200).expect("a refusal");
     assert_eq!(overload.expect(429)["error_code"], 429);
     assert!(overload.header("retry-after").is_some());
 }

@@ -1,4 +1,4 @@
-//! Runs the transcripts of this directory: requests with the answers that they must get.
+//! Runs the transcripts of this directory: requests with the responses that they must get.
 //!
 //! ```text
 //! let A = "int"                                      $A is this text as a JSON string; \n is a line break
@@ -56,11 +56,13 @@ pub fn run(address: &str, name: &str) {
                 {
                     headers.push(SHORT_ANSWERS);
                 }
-                let answer = http::request(address, method, path, &headers, body);
+                let response = http::request(address, method, path, &headers, body);
                 requests += 1;
-                if !is_expected(&answer, expected) {
-                    failures
-                        .push(format!("{name}.txt:{number}: {line}\n    {} {}", answer.status, answer.body));
+                if !is_expected(&response, expected) {
+                    failures.push(format!(
+                        "{name}.txt:{number}: {line}\n    {} {}",
+                        response.status, response.body
+                    ));
                 }
             }
         }
@@ -69,22 +71,22 @@ pub fn run(address: &str, name: &str) {
     assert!(failures.is_empty(), "{} of {requests} answers differ:\n{}", failures.len(), failures.join("\n"));
 }
 
-fn is_expected(answer: &Answer, expected: &str) -> bool {
+fn is_expected(response: &Answer, expected: &str) -> bool {
     let json =
         |text: &str| serde_json::from_str::<Value>(text).unwrap_or_else(|error| panic!("{error}: {text}"));
-    let found = serde_json::from_str::<Value>(&answer.body).unwrap_or_default();
+    let found = serde_json::from_str::<Value>(&response.body).unwrap_or_default();
     match expected.split_once(' ').unwrap_or((expected, "")) {
-        ("empty", _) => answer.status == 204 && answer.body.is_empty(),
-        ("text", text) => answer.status == 200 && json(text) == answer.body,
-        ("has", part) => answer.status == 200 && contains(&found, &json(part)),
+        ("empty", _) => response.status == 204 && response.body.is_empty(),
+        ("text", text) => response.status == 200 && json(text) == response.body,
+        ("has", part) => response.status == 200 && contains(&found, &json(part)),
         ("error", rest) => {
             let (code, words) = rest.split_once(' ').unwrap_or((rest, ""));
-            code[..3] == answer.status.to_string()
+            code[..3] == response.status.to_string()
                 && found.as_object().is_some_and(|members| members.len() == 2)
                 && found["error_code"] == json(code)
                 && found["message"].as_str().is_some_and(|text| !text.is_empty() && text.contains(words))
         }
-        _ => answer.status == 200 && found == json(expected),
+        _ => response.status == 200 && found == json(expected),
     }
 }
 

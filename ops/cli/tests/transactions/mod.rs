@@ -34,7 +34,7 @@ async fn with_record_in_time(producer: &Producer, topic: &str, value: &'static s
     }
 }
 
-/// Waits until a topic has exactly these committed values. Markers follow the answer to a commit.
+/// Waits until a topic has exactly these committed values. Markers follow the response to a commit.
 fn expect_values(cli: &Cli, topic: &str, values: &[&str]) {
     wait_for(&format!("{topic} to have {values:?}"), || sorted(&cli.read(topic)) == values);
 }

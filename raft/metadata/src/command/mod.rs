@@ -372,7 +372,7 @@ pub enum Command {
     /// Decides the outcome, commits or drops the pending offsets, and orders a marker for each partition. The implicit
     /// flow raises the epoch, also if nothing is open.
     ///
-    /// A repetition gets the same answer, or `OtherOutcome`; in the explicit flow, any end while nothing is open is
+    /// A repetition gets the same response, or `OtherOutcome`; in the explicit flow, any end while nothing is open is
     /// one, unless the identity has ended nothing yet. After `AbortTransaction`, an implicit abort succeeds with the
     /// new identity, and every other end is rejected with `Aborted`. Also rejected with `UnknownProducer`, `Fenced`
     /// and `LateRequest`.
@@ -393,7 +393,7 @@ pub enum Command {
         /// Neither `Client` nor `Fence`.
         reason: EndReason,
     },
-    /// Confirms markers. Those that nobody waits for are skipped, so the answer is always `Done`.
+    /// Confirms markers. Those that nobody waits for are skipped, so the response is always `Done`.
     MarkersWritten {
         markers: Vec<WrittenMarker>,
     },
@@ -504,7 +504,7 @@ pub enum Command {
         max_bytes: u64,
     },
     /// Stores for how many milliseconds open transactions have been open at least. Other transactions and lower ages
-    /// are skipped, so the answer is always `Done`.
+    /// are skipped, so the response is always `Done`.
     AgeTransactions {
         ages: Vec<(ProducerId, TransactionNumber, u64)>,
     },

@@ -1,4 +1,4 @@
-//! The table of topic keys. A row has everything about its key: validation, settings, the answers of both
+//! The table of topic keys. A row has everything about its key: validation, settings, the responses of both
 //! protocols and the manual's page follow from it.
 //!
 //! A new row has Kafka's name and default:

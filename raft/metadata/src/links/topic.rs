@@ -117,7 +117,7 @@ impl LinkState {
         }
     }
 
-    /// The answer to a write in this state, which is not `Open`.
+    /// The response to a write in this state, which is not `Open`.
     pub fn refusal(self, topic: Arc<str>, link: Arc<str>) -> LinkRejection {
         match self {
             Self::Copying => LinkRejection::CopiedTopic { topic, link },

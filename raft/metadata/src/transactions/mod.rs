@@ -186,7 +186,7 @@ pub struct WrittenMarker {
     pub number: u32,
 }
 
-/// The answer to an accepted command about one transactional id.
+/// The response to an accepted command about one transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionReply {
     /// The identity with which the producer continues.

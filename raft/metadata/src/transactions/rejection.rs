@@ -13,7 +13,7 @@ pub enum TransactionRejection {
         "the transactional id has expired or belongs to another producer id; initialize the producer again"
     )]
     UnknownProducer,
-    /// The epoch is not the present one (PRODUCER_FENCED). If a repeated commit gets this answer, the first one may
+    /// The epoch is not the present one (PRODUCER_FENCED). If a repeated commit gets this response, the first one may
     /// have succeeded.
     #[error("a newer producer has the same transactional id; close this one")]
     Fenced,

@@ -72,7 +72,7 @@ impl<'a> Client<'a> {
         Command::EndTransaction { id: id.into(), identity, flow, outcome, seen }
     }
 
-    /// Ends the transaction, and continues with the identity of the answer.
+    /// Ends the transaction, and continues with the identity of the response.
     fn finish(&mut self, world: &mut World, outcome: TransactionOutcome) {
         self.identity = world.accepted(self.end(outcome)).identity;
     }

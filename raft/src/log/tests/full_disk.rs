@@ -76,8 +76,8 @@ fn a_stop_on_a_full_disk_answers_every_operation() {
                 true => log.fail_without_space(),
                 false => host.stop(),
             }
-            for answer in [first.await, second.await] {
-                assert!(answer.unwrap_err().to_string().contains("no space"));
+            for response in [first.await, second.await] {
+                assert!(response.unwrap_err().to_string().contains("no space"));
             }
             assert!(
                 Op::Vote(2).run(&mut log.clone()).await.is_err(),

@@ -478,7 +478,7 @@ fn a_half_written_first_block_is_written_again() {
     }
 }
 
-/// An answer that replaces the append's own, as after a skipped snapshot, must not come before the entries
+/// A response that replaces the append's own, as after a skipped snapshot, must not come before the entries
 /// are on disk.
 #[test]
 fn flushed_waits_for_all_earlier_appends() {

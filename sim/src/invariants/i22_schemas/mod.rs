@@ -40,9 +40,9 @@ struct Deletion {
 #[derive(Debug, Default)]
 pub struct Schemas {
     is_used: bool,
-    /// Requests without an answer, each with the length of `registered` at its start.
+    /// Requests without a response, each with the length of `registered` at its start.
     open: BTreeMap<u64, (Request, usize)>,
-    /// Acknowledged registrations with their requests' numbers, in the order of the answers.
+    /// Acknowledged registrations with their requests' numbers, in the order of the responses.
     registered: Vec<(u64, Entry)>,
     /// By the number of the request.
     deletions: BTreeMap<u64, Deletion>,

@@ -154,8 +154,8 @@ fn equal_schemas_have_one_id() {
 #[test]
 fn a_registration_is_answered_with_its_own_schema() {
     let request = Request::Register { subject: subject("s"), schema: EMPTY, import: None };
-    let answer = Outcome::Acknowledged(Reply::Registered(entry("s", 1, 1, OPTIONAL_A)));
-    assert_violated(Story::new().call(request, answer), "was answered with");
+    let response = Outcome::Acknowledged(Reply::Registered(entry("s", 1, 1, OPTIONAL_A)));
+    assert_violated(Story::new().call(request, response), "was answered with");
 }
 
 #[test]

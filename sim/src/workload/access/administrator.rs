@@ -66,10 +66,10 @@ impl KafkaAdmin {
                 }
             }
         };
-        let answer = connection.call(version, request, DEADLINE).await;
+        let response = connection.call(version, request, DEADLINE).await;
         self.connection = Some(connection);
-        match answer {
-            Ok(answer) => match code(&answer) {
+        match response {
+            Ok(response) => match code(&response) {
                 0 => Outcome::Acknowledged(()),
                 code => Outcome::Unknown(format!("code {code}")),
             },
@@ -85,12 +85,12 @@ impl KafkaAdmin {
         let salt: [u8; 16] = Seed::new(0).fork(&login.user).fork(&login.password).rng().random();
         let credential = upsertion(ScramMechanism::ScramSha256, &login.user, &login.password, &salt);
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
-        self.change(0, &request, |answer| answer.results.first().map_or(-1, |user| user.error_code)).await
+        self.change(0, &request, |response| response.results.first().map_or(-1, |user| user.error_code)).await
     }
 
     async fn add_rule(&mut self, rule: AclCreation) -> Outcome<()> {
         let request = CreateAclsRequest::default().with_creations(vec![rule]);
-        self.change(3, &request, |answer| answer.results.first().map_or(-1, |rule| rule.error_code)).await
+        self.change(3, &request, |response| response.results.first().map_or(-1, |rule| rule.error_code)).await
     }
 
     /// Removes exactly this rule.
@@ -104,8 +104,8 @@ impl KafkaAdmin {
             .with_operation(rule.operation)
             .with_permission_type(rule.permission_type);
         let request = DeleteAclsRequest::default().with_filters(vec![filter]);
-        self.change(3, &request, |answer| {
-            let result = answer.filter_results.first();
+        self.change(3, &request, |response| {
+            let result = response.filter_results.first();
             result.map_or(-1, |result| match (result.error_code, result.matching_acls.first()) {
                 (0, Some(removed)) => removed.error_code,
                 // The node did not know the rule.

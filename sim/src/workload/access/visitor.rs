@@ -116,8 +116,8 @@ impl Visitor {
         request
     }
 
-    fn answer(&self, request: u64, answer: Admission) {
-        self.record(EventKind::AccessAnswer { session: self.session, request, answer });
+    fn answer(&self, request: u64, response: Admission) {
+        self.record(EventKind::AccessAnswer { session: self.session, request, response });
     }
 
     pub async fn ask_sdk(&mut self, guest: Guest, right: Right) {
@@ -126,14 +126,14 @@ impl Visitor {
         let is_reused = known.is_some();
         let mut sdk = known.unwrap_or_else(|| self.sdk_client(guest));
         let request = self.request(&sdk.guest, right);
-        let mut answer = self.read_or_write(&mut sdk, right).await;
-        if is_reused && matches!(answer, Admission::LoginRefused(_) | Admission::Denied(_)) {
+        let mut response = self.read_or_write(&mut sdk, right).await;
+        if is_reused && matches!(response, Admission::LoginRefused(_) | Admission::Denied(_)) {
             // A client reports refusals that it got between two requests with the next one. Only that of a
-            // new client is certainly the answer to this request.
+            // new client is certainly the response to this request.
             sdk = self.sdk_client(sdk.guest);
-            answer = self.read_or_write(&mut sdk, right).await;
+            response = self.read_or_write(&mut sdk, right).await;
         }
-        self.answer(request, answer);
+        self.answer(request, response);
         self.sdk.push_back(sdk);
         if self.sdk.len() > SDK_CLIENTS {
             self.sdk.pop_front();
@@ -164,12 +164,12 @@ impl Visitor {
         let once = true;
         self.record(EventKind::Send { session, attempt, tp, acks, idempotent, once, key: None });
         let written = sdk.producer.send_and_wait(record).await;
-        let (outcome, answer) = match written {
+        let (outcome, response) = match written {
             Ok(written) => (Outcome::Acknowledged(written.offset), Admission::Served),
             Err(error) => (outcome_of(&error), refusal(&error)),
         };
         self.record(EventKind::Sent { session, attempt, outcome });
-        answer
+        response
     }
 
     /// Reads the first records of the partition.
@@ -224,7 +224,7 @@ impl Visitor {
             Right::Read => fetch(&kafka.connection, &self.tp).await,
             Right::Write => produce_nothing(&kafka.connection, &self.tp).await,
         };
-        let answer = match code {
+        let response = match code {
             Ok(Some(code)) if code == TopicAuthorizationFailed.code() => {
                 Admission::Denied(format!("code {code}"))
             }
@@ -233,7 +233,7 @@ impl Visitor {
             Ok(None) => Admission::Unknown("an empty response".to_owned()),
             Err(error) => Admission::Unknown(error.to_string()),
         };
-        self.answer(request, answer);
+        self.answer(request, response);
         self.kafka = Some(kafka);
     }
 }
@@ -251,13 +251,13 @@ fn refusal(error: &Error) -> Admission {
 async fn fetch(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestError> {
     let mut request = requests::fetch(&tp.topic, tp.partition, 0).with_min_bytes(0).with_max_bytes(1);
     request.topics[0].partitions[0].partition_max_bytes = 1;
-    let answer = connection.call(12, &request, KAFKA_DEADLINE).await?;
-    Ok(answer.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
+    let response = connection.call(12, &request, KAFKA_DEADLINE).await?;
+    Ok(response.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
 }
 
 /// Sends a produce request without records, which is refused after the check of the rights.
 async fn produce_nothing(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestError> {
     let request = requests::produce(&tp.topic, tp.partition, 1, Bytes::new()).with_timeout_ms(1_000);
-    let answer = connection.call(9, &request, KAFKA_DEADLINE).await?;
-    Ok(produced(&answer).map(|partition| partition.error_code))
+    let response = connection.call(9, &request, KAFKA_DEADLINE).await?;
+    Ok(produced(&response).map(|partition| partition.error_code))
 }

@@ -60,14 +60,14 @@ impl GatewayConnection {
             request = request.header("authorization", format!("Basic {proof}"));
         }
         let request = request.body(Full::new(Bytes::from(body))).expect("every part of it is valid");
-        let answer = async {
-            let answer = gateway.send_request(request).await?;
-            let status = answer.status();
-            let body = answer.into_body().collect().await?.to_bytes();
+        let response = async {
+            let response = gateway.send_request(request).await?;
+            let status = response.status();
+            let body = response.into_body().collect().await?.to_bytes();
             Ok::<_, hyper::Error>((status, body))
         };
         let sent = tokio::time::Instant::now();
-        match tokio::time::timeout(ANSWERING, answer).await {
+        match tokio::time::timeout(ANSWERING, response).await {
             Err(_) => Err(RequestError::NoResponse(format!("no answer within {ANSWERING:?}"))),
             Ok(Err(error)) => Err(RequestError::NoResponse(error.to_string())),
             Ok(Ok((status, body))) => {

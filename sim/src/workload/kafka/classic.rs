@@ -96,14 +96,14 @@ async fn join(member: &mut Member, topics: &[String]) -> Result<(), String> {
             .with_rebalance_timeout_ms(REBALANCE.as_millis() as i32)
             .with_protocol_type(text(CONSUMER))
             .with_protocols(vec![protocol.with_metadata(subscription(topics))]);
-        let answer = member
+        let response = member
             .coordinator
             .call(member.versions.join, &request, JOINING)
             .await
             .map_err(|error| error.to_string())?;
-        match answer.error_code {
-            0 => break answer,
-            code if code == MemberIdRequired.code() => member.id = answer.member_id.to_string(),
+        match response.error_code {
+            0 => break response,
+            code if code == MemberIdRequired.code() => member.id = response.member_id.to_string(),
             code => {
                 if !member.coordinator.has_moved(code) && code != RebalanceInProgress.code() {
                     member.id.clear();
@@ -125,14 +125,14 @@ async fn join(member: &mut Member, topics: &[String]) -> Result<(), String> {
         .with_protocol_type(Some(text(CONSUMER)))
         .with_protocol_name(Some(text(RANGE)))
         .with_assignments(assignments);
-    let answer = member
+    let response = member
         .coordinator
         .call(member.versions.sync, &request, JOINING)
         .await
         .map_err(|error| error.to_string())?;
-    match answer.error_code {
+    match response.error_code {
         0 => {
-            let assigned = read_assignment(answer.assignment).ok_or("an unreadable assignment")?;
+            let assigned = read_assignment(response.assignment).ok_or("an unreadable assignment")?;
             member.assigned(assigned);
             Ok(())
         }
@@ -151,12 +151,12 @@ async fn heartbeat(member: &Member) -> HeartbeatResult {
         .with_generation_id(member.generation)
         .with_member_id(text(&member.id));
     match member.coordinator.call(member.versions.heartbeat, &request, DEADLINE).await {
-        Ok(answer) if answer.error_code == 0 => HeartbeatResult::Member,
-        Ok(answer) if answer.error_code == RebalanceInProgress.code() => HeartbeatResult::Rebalance,
+        Ok(response) if response.error_code == 0 => HeartbeatResult::Member,
+        Ok(response) if response.error_code == RebalanceInProgress.code() => HeartbeatResult::Rebalance,
         // Only a coordinator can end the membership, and this broker is not it.
-        Ok(answer) if member.coordinator.has_moved(answer.error_code) => HeartbeatResult::Member,
-        Ok(answer) => {
-            member.note(format_args!("code {} to a heartbeat", answer.error_code));
+        Ok(response) if member.coordinator.has_moved(response.error_code) => HeartbeatResult::Member,
+        Ok(response) => {
+            member.note(format_args!("code {} to a heartbeat", response.error_code));
             HeartbeatResult::Gone
         }
         Err(error) => {

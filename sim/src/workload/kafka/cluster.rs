@@ -94,11 +94,11 @@ struct MetadataCache {
 }
 
 impl MetadataCache {
-    fn learn(&mut self, answer: &MetadataResponse) {
-        for broker in &answer.brokers {
+    fn learn(&mut self, response: &MetadataResponse) {
+        for broker in &response.brokers {
             self.brokers.insert(broker.node_id.0, format!("{}:{}", broker.host, broker.port));
         }
-        for topic in answer.topics.iter().filter(|topic| topic.error_code == 0) {
+        for topic in response.topics.iter().filter(|topic| topic.error_code == 0) {
             let Some(name) = &topic.name else { continue };
             let name: Arc<str> = Arc::from(&***name);
             self.topics.insert(name.clone(), topic.topic_id);
@@ -234,7 +234,7 @@ impl Cluster {
                 Err(error) => Err(error),
             };
             match asked {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => last = error,
             }
         }
@@ -260,7 +260,7 @@ impl Cluster {
             .with_topics(Some(self.topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(false);
         match self.call_any_broker(12, &request, METADATA).await {
-            Ok(answer) => self.known.borrow_mut().learn(&answer),
+            Ok(response) => self.known.borrow_mut().learn(&response),
             Err(error) => self.world.recorder.note(&self.world.name, format_args!("metadata: {error}")),
         }
     }

@@ -64,18 +64,18 @@ impl Consumer {
     async fn heartbeat(&mut self) {
         let request = self.request();
         let owned = self.member.owned.clone();
-        let answer = self.member.coordinator.call(1, &request, DEADLINE).await;
+        let response = self.member.coordinator.call(1, &request, DEADLINE).await;
         let again = Instant::now() + RETRY;
-        match answer {
-            Ok(answer) if answer.error_code == 0 => {
+        match response {
+            Ok(response) if response.error_code == 0 => {
                 if request.topic_partitions.is_some() {
                     self.reported = owned;
                 }
                 self.full = false;
-                self.apply(answer).await;
+                self.apply(response).await;
             }
-            Ok(answer) => {
-                let code = answer.error_code;
+            Ok(response) => {
+                let code = response.error_code;
                 (self.full, self.beat_at) = (true, again);
                 if self.member.coordinator.has_moved(code) {
                     return;
@@ -129,13 +129,13 @@ impl Consumer {
     }
 
     /// Applies the epoch and target assignment of a heartbeat's response.
-    async fn apply(&mut self, answer: ConsumerGroupHeartbeatResponse) {
-        let told = u64::try_from(answer.heartbeat_interval_ms).unwrap_or(0);
+    async fn apply(&mut self, response: ConsumerGroupHeartbeatResponse) {
+        let told = u64::try_from(response.heartbeat_interval_ms).unwrap_or(0);
         self.interval = Duration::from_millis(told.max(100));
         self.beat_at = Instant::now() + self.interval;
         let before = self.member.generation;
-        self.member.generation = answer.member_epoch;
-        let Some(assignment) = answer.assignment else { return };
+        self.member.generation = response.member_epoch;
+        let Some(assignment) = response.assignment else { return };
         let Some(target) = self.named(&assignment) else {
             // The assignment contains an unknown topic. A full heartbeat makes the coordinator send the whole
             // assignment again.
@@ -144,7 +144,7 @@ impl Consumer {
             return;
         };
         let lost: Vec<Tp> = self.member.owned.difference(&target).cloned().collect();
-        if !lost.is_empty() && before == answer.member_epoch {
+        if !lost.is_empty() && before == response.member_epoch {
             self.member.revoke(lost).await;
         } else if !lost.is_empty() {
             // The epoch has moved on, so another member may already own these partitions.

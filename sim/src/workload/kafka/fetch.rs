@@ -95,7 +95,7 @@ struct CompletedFetch {
     broker: i32,
     session: FetchSession,
     serials: BTreeMap<Tp, u64>,
-    answer: Result<FetchResponse, RequestError>,
+    response: Result<FetchResponse, RequestError>,
 }
 
 pub struct Fetcher {
@@ -208,22 +208,22 @@ impl Fetcher {
             let cluster = self.cluster.clone();
             let version = self.version;
             self.in_flight.spawn_local(async move {
-                let answer = match cluster.broker(broker, Purpose::Data).await {
+                let response = match cluster.broker(broker, Purpose::Data).await {
                     Ok(connection) => connection.call(version, &request, DEADLINE).await,
                     Err(error) => Err(error),
                 };
-                CompletedFetch { broker, session, serials, answer }
+                CompletedFetch { broker, session, serials, response }
             });
         }
     }
 
     fn process_response(&mut self, landed: CompletedFetch) -> Vec<(Tp, FetchOutcome)> {
-        let CompletedFetch { broker, mut session, serials, answer } = landed;
+        let CompletedFetch { broker, mut session, serials, response } = landed;
         let mut found = Vec::new();
-        let failed = match answer {
-            Ok(answer) => match session.answered(answer.error_code, answer.session_id) {
+        let failed = match response {
+            Ok(response) => match session.answered(response.error_code, response.session_id) {
                 Ok(()) => {
-                    for topic in answer.responses {
+                    for topic in response.responses {
                         let name = match self.version >= TOPIC_IDS {
                             true => self.cluster.topic_of(topic.topic_id),
                             false => Some((&**topic.topic).into()),

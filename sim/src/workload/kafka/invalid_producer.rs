@@ -74,8 +74,8 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
         let records = batch.bytes_with(compression, wrong_field);
         let request = requests::produce(&plan.topic, tp.partition, -1, records)
             .with_timeout_ms(TIMEOUT.as_millis() as i32);
-        let answer = match connection.call(VERSION, &request, DEADLINE).await {
-            Ok(answer) => produced(&answer)
+        let response = match connection.call(VERSION, &request, DEADLINE).await {
+            Ok(response) => produced(&response)
                 .map(|partition| (partition.error_code, partition.base_offset))
                 .ok_or(SendResult::MaybeAppended),
             Err(RequestError::NotSent(_)) => Err(SendResult::NotAppended),
@@ -83,13 +83,13 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
         };
         world
             .recorder
-            .note(&world.name, format_args!("{wrong_field:?} in {compression} to {tp}: {answer:?}"));
+            .note(&world.name, format_args!("{wrong_field:?} in {compression} to {tp}: {response:?}"));
         for (number, entry) in batch.entries.iter().enumerate() {
             let attempt = entry.attempt;
-            let outcome = outcome_of(answer, number as i64);
+            let outcome = outcome_of(response, number as i64);
             world.recorder.record(&world.name, EventKind::Sent { session, attempt, outcome });
         }
-        if !matches!(answer, Ok((0, _))) {
+        if !matches!(response, Ok((0, _))) {
             cluster.refresh_soon();
         }
         tokio::time::sleep(plan.pause.mul_f64(rng.random_range(0.0..2.0))).await;
@@ -111,8 +111,8 @@ fn reads_as_other_values(batch: &Batch, wrong_field: WrongField) -> bool {
 }
 
 /// Outcome of the record at this index of the batch.
-fn outcome_of(answer: Result<(i16, i64), SendResult>, index: i64) -> Outcome<Option<i64>> {
-    let result = match answer {
+fn outcome_of(response: Result<(i16, i64), SendResult>, index: i64) -> Outcome<Option<i64>> {
+    let result = match response {
         // Kafka's clients retry after these codes. This client does not, and they mean that nothing was
         // appended.
         Ok((code, _)) if code == CorruptMessage.code() || code == InvalidRecord.code() => {
@@ -123,9 +123,9 @@ fn outcome_of(answer: Result<(i16, i64), SendResult>, index: i64) -> Outcome<Opt
     };
     match result {
         SendResult::Appended(base) => Outcome::Acknowledged(base.map(|base| base + index)),
-        SendResult::MaybeAppended => Outcome::Unknown(format!("{answer:?}")),
+        SendResult::MaybeAppended => Outcome::Unknown(format!("{response:?}")),
         SendResult::NotAppended | SendResult::OutOfOrder | SendResult::Rejected(_) => {
-            Outcome::Failed(format!("{answer:?}"))
+            Outcome::Failed(format!("{response:?}"))
         }
     }
 }

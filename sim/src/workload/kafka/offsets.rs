@@ -63,11 +63,11 @@ async fn list_offset(
         .with_isolation_level(isolation_level)
         .with_topics(vec![topic]);
     let connection = cluster.broker(broker, Purpose::Data).await.map_err(|error| error.to_string());
-    let answer = match connection {
+    let response = match connection {
         Ok(connection) => connection.call(7, &request, DEADLINE).await.map_err(|error| error.to_string()),
         Err(error) => Err(error),
     };
-    let answered = answer.inspect_err(|_| cluster.refresh_soon())?;
+    let answered = response.inspect_err(|_| cluster.refresh_soon())?;
     let partition = answered.topics.first().and_then(|topic| topic.partitions.first());
     match partition {
         Some(partition) if partition.error_code == 0 && partition.offset >= 0 => Ok(partition.offset),
@@ -160,9 +160,9 @@ impl Coordinator {
             .with_key_type(i8::from(self.purpose == Purpose::Transactions))
             .with_coordinator_keys(vec![text(&self.group)]);
         let not_sent = |why: String| RequestError::NotSent(format!("coordinator of {}: {why}", self.group));
-        let answer = self.cluster.call_any_broker(4, &request, DEADLINE).await;
-        let answer = answer.map_err(|error| not_sent(error.to_string()))?;
-        match answer.coordinators.first() {
+        let response = self.cluster.call_any_broker(4, &request, DEADLINE).await;
+        let response = response.map_err(|error| not_sent(error.to_string()))?;
+        match response.coordinators.first() {
             Some(found) if found.error_code == 0 => {
                 let address = format!("{}:{}", found.host, found.port);
                 *self.address.borrow_mut() = Some(address.clone());
@@ -207,8 +207,8 @@ impl Coordinator {
             .with_member_epoch(epoch)
             .with_topics(Some(topics.collect()));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
-        let answer = self.call(9, &request, DEADLINE).await.map_err(|error| error.to_string())?;
-        let group = answer.groups.first().ok_or("the group was not answered")?;
+        let response = self.call(9, &request, DEADLINE).await.map_err(|error| error.to_string())?;
+        let group = response.groups.first().ok_or("the group was not answered")?;
         if group.error_code != 0 {
             self.has_moved(group.error_code);
             return Err(format!("code {}", group.error_code));
@@ -272,9 +272,13 @@ impl Coordinator {
         let (code, outcome) = match self.call(9, &request, DEADLINE).await {
             Err(RequestError::NotSent(why)) => (None, Outcome::Failed(why)),
             Err(error) => (None, Outcome::Unknown(error.to_string())),
-            Ok(answer) => {
-                let codes: Vec<i16> =
-                    answer.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code).collect();
+            Ok(response) => {
+                let codes: Vec<i16> = response
+                    .topics
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .map(|p| p.error_code)
+                    .collect();
                 (
                     codes.iter().copied().find(|code| *code != 0).or(Some(0)),
                     outcome_of(&codes, positions.len()),

@@ -169,13 +169,13 @@ impl Shared {
         }
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         match self.cluster.call_any_broker(4, &request, TIMEOUT).await {
-            Ok(answer) if answer.error_code == 0 => {
-                let identity = Identity { id: answer.producer_id.0, epoch: answer.producer_epoch };
+            Ok(response) if response.error_code == 0 => {
+                let identity = Identity { id: response.producer_id.0, epoch: response.producer_epoch };
                 *self.identity.borrow_mut() = Some(identity);
                 Some(identity)
             }
-            Ok(answer) => {
-                self.note(format_args!("code {} to InitProducerId", answer.error_code));
+            Ok(response) => {
+                self.note(format_args!("code {} to InitProducerId", response.error_code));
                 None
             }
             Err(error) => {
@@ -281,11 +281,10 @@ impl Partition {
             begun.push(connection.begin(plan.version, &request, DEADLINE));
         }
         let mut results = Vec::new();
-        for answer in begun {
-            results.push(match answer.await {
-                Ok(answer) => {
-                    produced(&answer).map_or(SendResult::MaybeAppended, |partition| self.answered(partition))
-                }
+        for response in begun {
+            results.push(match response.await {
+                Ok(response) => produced(&response)
+                    .map_or(SendResult::MaybeAppended, |partition| self.answered(partition)),
                 Err(RequestError::NotSent(_)) => SendResult::NotAppended,
                 Err(error) => {
                     self.shared.note(format_args!("produce to {}: {error}", self.tp));
@@ -296,11 +295,11 @@ impl Partition {
         results
     }
 
-    fn answered(&self, answer: &PartitionProduceResponse) -> SendResult {
-        let leader = &answer.current_leader;
+    fn answered(&self, response: &PartitionProduceResponse) -> SendResult {
+        let leader = &response.current_leader;
         self.shared.cluster.learn_leader(&self.tp, leader.leader_id.0, leader.leader_epoch);
-        self.has_timed_out.set(answer.error_code == RequestTimedOut.code());
-        SendResult::of(answer.error_code, answer.base_offset)
+        self.has_timed_out.set(response.error_code == RequestTimedOut.code());
+        SendResult::of(response.error_code, response.base_offset)
     }
 
     /// Processes the results. Returns whether the whole window is done.

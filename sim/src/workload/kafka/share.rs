@@ -86,18 +86,18 @@ impl ShareConsumer {
             .with_member_id(self.id.clone())
             .with_member_epoch(self.member_epoch)
             .with_subscribed_topic_names(Some(vec![topic_name(&self.tp.topic)]));
-        let answer = self.coordinator.call(VERSION, &request, DEADLINE).await;
+        let response = self.coordinator.call(VERSION, &request, DEADLINE).await;
         // A member goes on fetching while its coordinator is away.
         self.beat_at = Instant::now() + DEADLINE;
-        let answer = answer.map_err(|error| format!("heartbeat: {error}"))?;
-        if answer.error_code != 0 {
-            if !self.coordinator.has_moved(answer.error_code) {
+        let response = response.map_err(|error| format!("heartbeat: {error}"))?;
+        if response.error_code != 0 {
+            if !self.coordinator.has_moved(response.error_code) {
                 (self.member_epoch, self.is_assigned) = (JOIN, false);
             }
-            return Err(format!("code {} to a heartbeat", answer.error_code));
+            return Err(format!("code {} to a heartbeat", response.error_code));
         }
-        self.member_epoch = answer.member_epoch;
-        if let Some(assignment) = answer.assignment {
+        self.member_epoch = response.member_epoch;
+        if let Some(assignment) = response.assignment {
             let mut topics = assignment.topic_partitions.iter();
             self.is_assigned = topics.any(|topic| topic.partitions.contains(&self.tp.partition));
         }
@@ -126,11 +126,12 @@ impl ShareConsumer {
             .with_max_records(most)
             .with_batch_size(most)
             .with_topics(Vec::from_iter((session.epoch == 0).then_some(topic)));
-        let answer = session.connection.call(VERSION, &request, wait + DEADLINE).await;
-        let answer = answer.map_err(|error| format!("fetch: {error}"))?;
-        let part = answer.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
-        if (answer.error_code, part.error_code) != (0, 0) {
-            return Err(format!("codes {} and {} to a fetch", answer.error_code, part.error_code));
+        let response = session.connection.call(VERSION, &request, wait + DEADLINE).await;
+        let response = response.map_err(|error| format!("fetch: {error}"))?;
+        let part =
+            response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+        if (response.error_code, part.error_code) != (0, 0) {
+            return Err(format!("codes {} and {} to a fetch", response.error_code, part.error_code));
         }
         let (reads, _) = records::read(part.records.unwrap_or_default(), 0, BTreeSet::new())
             .unwrap_or_else(|why| panic!("a share fetch of {} got damaged batches: {why}", self.tp));
@@ -169,12 +170,12 @@ impl ShareConsumer {
             .with_member_id(Some(self.id.clone()))
             .with_share_session_epoch(session.epoch)
             .with_topics(vec![topic]);
-        let answer = match session.connection.call(VERSION, &request, DEADLINE).await {
-            Ok(answer) => answer,
+        let response = match session.connection.call(VERSION, &request, DEADLINE).await {
+            Ok(response) => response,
             Err(error) => return Outcome::Unknown(error.to_string()),
         };
-        let part = answer.responses.iter().flat_map(|topic| &topic.partitions).next();
-        let outcome = match (answer.error_code, part.map(|part| part.error_code)) {
+        let part = response.responses.iter().flat_map(|topic| &topic.partitions).next();
+        let outcome = match (response.error_code, part.map(|part| part.error_code)) {
             (0, Some(0)) => Outcome::Acknowledged(()),
             (0, Some(code)) if code == InvalidRecordState.code() => Outcome::Failed("not held".to_owned()),
             codes => return Outcome::Unknown(format!("codes {codes:?}")),

@@ -100,8 +100,12 @@ async fn ask<Q: Request>(
     let until = Instant::now() + PATIENCE;
     let mut is_in_doubt = false;
     while Instant::now() < until {
-        match coordinator.call(version, request, DEADLINE).await.map(|answer| (code_of(&answer), answer)) {
-            Ok((0, answer)) => return (Ok(answer), is_in_doubt),
+        match coordinator
+            .call(version, request, DEADLINE)
+            .await
+            .map(|response| (code_of(&response), response))
+        {
+            Ok((0, response)) => return (Ok(response), is_in_doubt),
             Ok((code, _)) if code == ConcurrentTransactions.code() => {}
             Ok((code, _)) if !is_retriable(code) => return (Err(Some(code)), is_in_doubt),
             Ok((code, _)) => {
@@ -176,9 +180,9 @@ impl TransactionalProducer {
             .with_transaction_timeout_ms(self.timeout.as_millis() as i32)
             .with_producer_id(ProducerId(self.identity.id))
             .with_producer_epoch(self.identity.epoch);
-        match ask(&self.coordinator, self.versions.init, &request, |answer| answer.error_code).await.0 {
-            Ok(answer) => {
-                self.take_identity(answer.producer_id, answer.producer_epoch);
+        match ask(&self.coordinator, self.versions.init, &request, |response| response.error_code).await.0 {
+            Ok(response) => {
+                self.take_identity(response.producer_id, response.producer_epoch);
                 true
             }
             Err(code) => {
@@ -251,7 +255,7 @@ impl TransactionalProducer {
             self.produce(&batch).await?;
             if let Some(LateEnd { transaction, connection, request }) = self.late_end.take() {
                 self.journal.step(Step::Late { transaction });
-                // A client that has given up a connection does not see the answer.
+                // A client that has given up a connection does not see the response.
                 drop(connection.call(self.versions.end, &request, DEADLINE).await);
             }
             sleep(write.pause).await;
@@ -272,13 +276,13 @@ impl TransactionalProducer {
             .with_v3_and_below_producer_id(ProducerId(self.identity.id))
             .with_v3_and_below_producer_epoch(self.identity.epoch)
             .with_v3_and_below_topics(vec![topic]);
-        let (answer, _) = ask(&self.coordinator, 3, &request, |answer| {
+        let (response, _) = ask(&self.coordinator, 3, &request, |response| {
             let partitions =
-                answer.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+                response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             first_error(partitions.map(|partition| partition.partition_error_code))
         })
         .await;
-        answer.map(drop).map_err(|code| failure("AddPartitionsToTxn", code))
+        response.map(drop).map_err(|code| failure("AddPartitionsToTxn", code))
     }
 
     fn prepare(&mut self, steps: &TransactionJournal<'_>, write: &Write) -> Prepared {
@@ -321,8 +325,8 @@ impl TransactionalProducer {
                 .with_producer_id(producer)
                 .with_producer_epoch(epoch)
                 .with_group_id(self.group.group_id());
-            let (answer, _) = ask(&self.coordinator, 3, &request, |answer| answer.error_code).await;
-            answer.map_err(|code| failure("AddOffsetsToTxn", code))?;
+            let (response, _) = ask(&self.coordinator, 3, &request, |response| response.error_code).await;
+            response.map_err(|code| failure("AddOffsetsToTxn", code))?;
         }
         let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (tp, offset) in offsets {
@@ -338,12 +342,12 @@ impl TransactionalProducer {
             .with_producer_id(producer)
             .with_producer_epoch(epoch)
             .with_topics(topics.collect());
-        let (answer, is_in_doubt) = ask(&self.group, self.versions.offset_commit, &request, |answer| {
-            first_error(answer.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code))
+        let (response, is_in_doubt) = ask(&self.group, self.versions.offset_commit, &request, |response| {
+            first_error(response.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code))
         })
         .await;
         self.needs_epoch |= is_in_doubt;
-        answer.map(drop).map_err(|code| failure("TxnOffsetCommit", code))
+        response.map(drop).map_err(|code| failure("TxnOffsetCommit", code))
     }
 
     /// `is_late`: the first copy of the request stays on the present connection, until the next transaction.
@@ -363,10 +367,10 @@ impl TransactionalProducer {
             InvalidTxnState,
             TransactionAbortable,
         ];
-        match ask(&self.coordinator, self.versions.end, &request, |answer| answer.error_code).await {
-            (Ok(answer), _) => {
+        match ask(&self.coordinator, self.versions.end, &request, |response| response.error_code).await {
+            (Ok(response), _) => {
                 if !self.is_older {
-                    self.take_identity(answer.producer_id, answer.producer_epoch);
+                    self.take_identity(response.producer_id, response.producer_epoch);
                 }
                 Outcome::Acknowledged(())
             }

@@ -1,4 +1,4 @@
-//! Sends requests to the registry through the SDK, each to one node, and records them with their answers.
+//! Sends requests to the registry through the SDK, each to one node, and records them with their responses.
 
 use crate::history::registry::{DEFAULT_CONTEXT, Entry, Lookup, PARTS, Reply, Request, Subject, TinySchema};
 use crate::history::{EventKind, Outcome, Session};

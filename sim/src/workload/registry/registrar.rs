@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 use std::time::Duration;
 
 const OTHER_CONTEXT: &str = ".other";
-/// Time after which all registrars move to a new subject. They meet in one subject, and a deletion without an answer
+/// Time after which all registrars move to a new subject. They meet in one subject, and a deletion without a response
 /// does not excuse the rest of the run.
 const SUBJECT_US: u64 = 8_000_000;
 /// Number of versions in the registry from which schemas are imported.

@@ -128,7 +128,7 @@ pub(crate) struct Cluster {
     last_stream: StreamId,
     /// Whether the metadata or Raft's membership or leader has changed in this step.
     has_changed: bool,
-    /// Whether the controller has got an answer in this step, which it uses within a second.
+    /// Whether the controller has got a response in this step, which it uses within a second.
     has_answer: bool,
 }
 
@@ -281,7 +281,7 @@ impl Cluster {
         self.disks.advance(&self.image, elapsed_ms);
     }
 
-    /// Whether the controller has just got an answer, so that the clock must not jump.
+    /// Whether the controller has just got a response, so that the clock must not jump.
     pub fn has_answer(&self) -> bool {
         self.has_answer
     }

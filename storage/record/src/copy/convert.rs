@@ -15,16 +15,16 @@ use std::collections::BTreeMap;
 
 const UNBOUNDED: Offset = Offset(i64::MAX);
 
-/// The answer for one partition to a fetch with `read_committed`.
+/// The response for one partition to a fetch with `read_committed`.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedBatches<'a> {
     /// Batches of format 2 and messages of formats 0 and 1. The first may begin before `from`, the last may be cut off.
     pub bytes: &'a Bytes,
     /// The offset that was asked for.
     pub from: Offset,
-    /// Batches that end beyond this offset are left for a later fetch: the answer's last stable offset, if it has one.
+    /// Batches that end beyond this offset are left for a later fetch: the response's last stable offset, if it has one.
     pub upto: Option<Offset>,
-    /// Producer and first offset of the aborted transactions that the answer lists, in any order.
+    /// Producer and first offset of the aborted transactions that the response lists, in any order.
     pub aborted: &'a [(ProducerId, Offset)],
     /// An unreadable batch that holds one of these offsets becomes a filler. A readable one is always copied.
     pub skips: &'a [Offset],
@@ -33,7 +33,7 @@ pub struct FetchedBatches<'a> {
 /// Result of [`FetchedBatches::committed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conversion {
-    /// The records from the wanted offset on. They end with the last whole batch of the answer, so an answer without one
+    /// The records from the wanted offset on. They end with the last whole batch of the response, so a response without one
     /// covers nothing, whatever its last stable offset says: a broker may send nothing because of a limit.
     pub batches: CommittedBatches,
     /// The batch before which the conversion stopped. `batches` is valid in that case too.
@@ -119,7 +119,7 @@ impl Converter {
                 break;
             }
             // The skipped batch may have been an abort marker, so the producer's later records may be committed. The list
-            // of the next answer tells.
+            // of the next response tells.
             if let Some((_, end)) = skipped.as_mut().filter(|_| self.aborted.is_any_open_at(offset)) {
                 if is_intact(&bytes) {
                     *end = offset.max(*end);

@@ -146,9 +146,9 @@ fn a_copy_begins_at_the_wanted_offset_and_ends_with_the_last_whole_batch() {
 #[test]
 fn batches_beyond_the_stable_end_are_left() {
     let bytes = Bytes::from([plain(&[0]), plain(&[1, 2])].concat());
-    let answer =
+    let response =
         FetchedBatches { bytes: &bytes, from: Offset(0), upto: Some(Offset(2)), aborted: &[], skips: &[] };
-    assert_eq!(offsets(&answer.committed()), (vec![0], 1));
+    assert_eq!(offsets(&response.committed()), (vec![0], 1));
 }
 
 #[test]
@@ -189,9 +189,9 @@ fn a_batch_that_replicas_could_not_fetch_stops_the_copy() {
     let mut large = builder(Compression::None, &[0]);
     large.append(0, None, Some(&vec![0; COPIED_BATCH_BYTES_MAX]), &[]);
     let bytes = large.build();
-    let answer = FetchedBatches { bytes: &bytes, from: Offset(0), upto: None, aborted: &[], skips: &[] };
-    assert!(matches!(answer.committed().unreadable.unwrap().error, BatchError::TooLarge { .. }));
-    assert_eq!(offsets(&FetchedBatches { skips: &[Offset(0)], ..answer }.committed()), (vec![], 2));
+    let response = FetchedBatches { bytes: &bytes, from: Offset(0), upto: None, aborted: &[], skips: &[] };
+    assert!(matches!(response.committed().unreadable.unwrap().error, BatchError::TooLarge { .. }));
+    assert_eq!(offsets(&FetchedBatches { skips: &[Offset(0)], ..response }.committed()), (vec![], 2));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! configuration: a gateway has its own rights, which it must not lend to strangers.
 //!
 //! The gateway asks all nodes at its start and then every [`AGAIN`], and demands what any of them does: a node whose
-//! configuration lacks the keys must not open the others. It refuses its callers until the first answer. While no node
+//! configuration lacks the keys must not open the others. It refuses its callers until the first response. While no node
 //! answers, the last demands hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 /// Interval between two questions.
 const AGAIN: Duration = Duration::from_secs(2);
-/// The same while there is no answer.
+/// The same while there is no response.
 const SOON: Duration = Duration::from_millis(200);
-/// Time for which a caller waits for the first answer.
+/// Time for which a caller waits for the first response.
 const FIRST: Duration = Duration::from_secs(5);
 /// How long a demand outlasts the last node that made it, if some do not answer. That node may be restarting.
 const HOLD: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ impl Known {
         self.nodes_decide.load(Ordering::Relaxed)
     }
 
-    /// The demands. Waits for the first answer of the cluster; `None` if there is none in time.
+    /// The demands. Waits for the first response of the cluster; `None` if there is none in time.
     pub async fn get(&self) -> Option<Demands> {
         let mut changes = self.demands.subscribe();
         let known = tokio::time::timeout(FIRST, changes.wait_for(Option::is_some)).await;
@@ -95,14 +95,14 @@ impl Known {
     pub async fn follow(&self, client: &Client, own: Demands, report: impl Fn(&str)) -> ! {
         let mut held = Held::default();
         loop {
-            let answers = client.admin().who_am_i_at_each_node().await;
-            let all_decide = answers.iter().flatten().map(|node| node.decides_for_callers).min();
+            let responses = client.admin().who_am_i_at_each_node().await;
+            let all_decide = responses.iter().flatten().map(|node| node.decides_for_callers).min();
             self.nodes_decide.store(all_decide == Some(true), Ordering::Relaxed);
-            let answers: Vec<Answer> = answers.into_iter().map(Answer::of).collect();
-            if let Some(why) = refusal(&answers) {
+            let responses: Vec<Answer> = responses.into_iter().map(Answer::of).collect();
+            if let Some(why) = refusal(&responses) {
                 report(why);
             }
-            if let Some(demands) = held.update(&answers, Instant::now()) {
+            if let Some(demands) = held.update(&responses, Instant::now()) {
                 self.set(demands.and(own));
             }
             let is_known = self.demands.borrow().is_some();
@@ -111,7 +111,7 @@ impl Known {
     }
 }
 
-/// The answer of one node.
+/// The response of one node.
 #[derive(Clone, Debug)]
 enum Answer {
     Demands(Demands),
@@ -121,8 +121,8 @@ enum Answer {
 }
 
 impl Answer {
-    fn of(answer: Result<WhoAmI, Error>) -> Answer {
-        match answer {
+    fn of(response: Result<WhoAmI, Error>) -> Answer {
+        match response {
             Ok(me) => Answer::Demands(Demands { login: me.login_required, rights: me.rules_apply }),
             Err(error) if *error.kind() == ErrorKind::Authentication => {
                 Answer::Refused(error.message().to_owned())
@@ -143,11 +143,13 @@ impl Answer {
 
 /// Returns why the cluster refuses the gateway. Single nodes do not count: the gateway has no rights to lend there,
 /// and the cause may be a wrong clock or certificate in a cluster without logins.
-fn refusal(answers: &[Answer]) -> Option<&str> {
-    if answers.iter().any(|answer| answer.demands().is_some()) {
+fn refusal(responses: &[Answer]) -> Option<&str> {
+    if responses.iter().any(|response| response.demands().is_some()) {
         return None;
     }
-    answers.iter().find_map(|answer| if let Answer::Refused(why) = answer { Some(&**why) } else { None })
+    responses
+        .iter()
+        .find_map(|response| if let Answer::Refused(why) = response { Some(&**why) } else { None })
 }
 
 /// Times until which earlier demands hold.
@@ -158,13 +160,13 @@ struct Held {
 }
 
 impl Held {
-    /// Returns the demands after these answers of all nodes; `None` if they say nothing.
-    fn update(&mut self, answers: &[Answer], now: Instant) -> Option<Demands> {
-        let demands = match refusal(answers) {
+    /// Returns the demands after these responses of all nodes; `None` if they say nothing.
+    fn update(&mut self, responses: &[Answer], now: Instant) -> Option<Demands> {
+        let demands = match refusal(responses) {
             Some(_) => Demands { login: true, rights: false },
-            None => answers.iter().filter_map(Answer::demands).reduce(Demands::and)?,
+            None => responses.iter().filter_map(Answer::demands).reduce(Demands::and)?,
         };
-        if answers.iter().all(|answer| answer.demands().is_some()) {
+        if responses.iter().all(|response| response.demands().is_some()) {
             *self = Held::default();
         }
         let holds = |until: &mut Option<Instant>, demanded: bool| {

@@ -57,7 +57,7 @@ use strandline_client::{AccessAnswer, AccessQuestion, AclOperation, AclResource,
 use strandline_operations::preview::CallerChecks;
 use tokio::time::Instant;
 
-/// Time for which an answer of the cluster holds. A user that was removed is served that much longer.
+/// Time for which a response of the cluster holds. A user that was removed is served that much longer.
 const REMEMBER: Duration = Duration::from_secs(1);
 /// Interval between checks of a caller whose request does not end.
 const RECHECK: Duration = Duration::from_secs(30);
@@ -83,7 +83,7 @@ pub struct AccessConfig {
 
 pub(crate) type Fingerprint = [u8; 32];
 
-/// The cluster's answer about a caller.
+/// The cluster's response about a caller.
 #[derive(Clone, Debug)]
 struct Verdict {
     principal: Arc<str>,
@@ -94,7 +94,7 @@ struct Verdict {
 pub(crate) struct Access {
     config: AccessConfig,
     demands: demands::Known,
-    answers: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
+    responses: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
     codecs: codecs::Codecs,
     /// The last refusal of the gateway's own login, and when it was logged.
@@ -200,7 +200,7 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
         nodes_decide: app.access.demands.nodes_decide(),
         app: app.clone(),
     };
-    let answer = match rule {
+    let response = match rule {
         // Everybody who may log in gets the page; what it shows is checked with each of its requests.
         Rule::Page => caller.login().await,
         _ => match request.extract_parts::<RawPathParams>().await {
@@ -211,7 +211,7 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
     let path = request.uri().path();
     let headers = request.headers();
     let wants_page = rule == Rule::Page && !registry::is_addressed(path, headers);
-    match answer {
+    match response {
         Ok(principal) => caller.principal = principal,
         Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && wants_page => {
             return login::page(StatusCode::UNAUTHORIZED, None);
@@ -338,7 +338,7 @@ impl Caller {
     }
 
     /// Asks the cluster. Returns the principal, and for each question whether the caller has this right.
-    /// `is_list` keeps the answers out of the audit log, because nothing is refused by leaving a name out of
+    /// `is_list` keeps the responses out of the audit log, because nothing is refused by leaving a name out of
     /// a list.
     async fn ask(
         &self,
@@ -350,15 +350,15 @@ impl Caller {
             let some = &questions[allowed.len()..];
             let some = &some[..some.len().min(MAX_QUESTIONS)];
             let end = allowed.len() + some.len();
-            let answer = self.ask_node(some, is_list).await?;
-            if let Some(why) = answer.refused {
+            let response = self.ask_node(some, is_list).await?;
+            if let Some(why) = response.refused {
                 return Err(not_logged_in(why));
             }
-            allowed.extend(answer.allowed);
+            allowed.extend(response.allowed);
             // A missing answer allows nothing.
             allowed.resize(end, false);
             if end == questions.len() {
-                return Ok((answer.principal.into(), allowed));
+                return Ok((response.principal.into(), allowed));
             }
         }
     }
@@ -371,14 +371,14 @@ impl Caller {
             .for_request(&self.request)
             .for_list(is_list)
             .demanding(self.demands.login, self.demands.rights);
-        let answer = check.ask(questions).await.map_err(|error| {
+        let response = check.ask(questions).await.map_err(|error| {
             if problem::refuses_gateway(&error) {
                 self.app.access.report(error.message());
             }
             Problem::from(error)
         })?;
-        if !answer.undecided {
-            return Ok(answer);
+        if !response.undecided {
+            return Ok(response);
         }
         let detail = "no node was found that demands the same of its clients as the cluster did a moment ago";
         Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", detail)
@@ -399,17 +399,17 @@ impl Verdict {
 
 impl Access {
     fn remembered(&self, key: &Fingerprint, now: Instant) -> Option<Verdict> {
-        let answers = self.answers.lock();
-        answers.get(key).filter(|(until, _)| now < *until).map(|(_, verdict)| verdict.clone())
+        let responses = self.responses.lock();
+        responses.get(key).filter(|(until, _)| now < *until).map(|(_, verdict)| verdict.clone())
     }
 
     fn remember(&self, key: Fingerprint, now: Instant, verdict: Verdict) {
-        let mut answers = self.answers.lock();
-        if answers.len() >= MAX_ANSWERS {
-            answers.retain(|_, (until, _)| now < *until);
+        let mut responses = self.responses.lock();
+        if responses.len() >= MAX_ANSWERS {
+            responses.retain(|_, (until, _)| now < *until);
         }
-        if answers.len() < MAX_ANSWERS {
-            answers.insert(key, (now + REMEMBER, verdict));
+        if responses.len() < MAX_ANSWERS {
+            responses.insert(key, (now + REMEMBER, verdict));
         }
     }
 }

@@ -36,13 +36,13 @@ impl Requester {
         (!user.is_empty() && user != "ANONYMOUS").then_some(user)
     }
 
-    /// Whether the caller has a right. Nothing is refused by the answer, so it is not in the audit log.
+    /// Whether the caller has a right. Nothing is refused by the response, so it is not in the audit log.
     ///
     /// # Errors
     /// If the login is no longer valid, or the cluster does not answer.
     pub async fn has(&self, right: Right) -> Result<bool, Problem> {
         let (Some(caller), Some(question)) = (&self.0, question(right)) else { return Ok(true) };
-        // Kept apart from the answers of `require`, which must reach the audit log.
+        // Kept apart from the responses of `require`, which must reach the audit log.
         let key = fingerprint([&*caller.authorization, &caller.host, &format!("{question:?}"), "quiet"]);
         let now = Instant::now();
         if let Some(verdict) = caller.app.access.remembered(&key, now) {

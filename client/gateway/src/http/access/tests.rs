@@ -22,7 +22,7 @@ async fn a_live_stream_ends_with_the_right_to_it() {
     let request = Request::get("/v1/live").header(AUTHORIZATION, "Basic x").body(Body::empty()).unwrap();
     let response = crate::http::routes(app.clone()).oneshot(request).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
-    // The answer at the time of the next check.
+    // The response at the time of the next check.
     answer(began + RECHECK - REMEMBER / 2, false);
     let body = tokio::time::timeout(2 * RECHECK, response.into_body().collect()).await;
     assert!(!body.expect("the stream ends").unwrap().to_bytes().is_empty());

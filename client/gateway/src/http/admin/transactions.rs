@@ -82,8 +82,8 @@ pub(super) async fn list(
     let requests: Vec<_> =
         asked.iter().map(|one| admin.describe_transaction(&one.transactional_id)).collect();
     let mut open = Vec::new();
-    for answer in join_all(requests).await {
-        match answer {
+    for response in join_all(requests).await {
+        match response {
             Ok(one) => open.extend(Some(one).filter(is_open)),
             Err(error) if error.code() == Some(ErrorCode::UnknownProducerId) => {}
             Err(error) => return Err(error.into()),

@@ -1,4 +1,4 @@
-//! Users with a password. No answer and no log line contains a password, so the types that hold one are not `Debug`.
+//! Users with a password. No response and no log line contains a password, so the types that hold one are not `Debug`.
 
 use crate::app::AppState;
 use crate::http::access;

@@ -2,7 +2,7 @@
 //!
 //! As long as no request is refused, the limit stays at its maximum, however many requests arrive at once.
 //! Once requests are refused, more writes in flight do not increase throughput: they only queue for CPU time
-//! and delay every answer, including refusals. The governor then lowers the limit while runnable tasks wait
+//! and delay every response, including refusals. The governor then lowers the limit while runnable tasks wait
 //! for a thread, and raises it again when they do not, or when requests are no longer refused.
 
 use std::time::Duration;

@@ -51,7 +51,7 @@ pub(crate) struct RecordDocument<'a> {
     pub(crate) record: &'a ConsumerRecord,
     /// Present with `decode=true`.
     pub(crate) decoded: Option<&'a DecodedRecord>,
-    /// Includes topic and partition, for answers with records of several partitions.
+    /// Includes topic and partition, for responses with records of several partitions.
     pub(crate) place: bool,
 }
 

@@ -85,7 +85,7 @@ fn text_and_bytes_are_returned_in_the_form_in_which_they_are_sent() {
         (None, b"null", r#""key":null,"value":"null","valueEncoding":"text""#),
         (None, b" 1", r#""key":null,"value":" 1","valueEncoding":"text""#),
         (None, br#"["\ud800"]"#, r#""key":null,"value":"[\"\\ud800\"]","valueEncoding":"text""#),
-        // Readers would refuse the whole answer.
+        // Readers would refuse the whole response.
         (None, deep.as_bytes(), &format!(r#""key":null,"value":"{deep}","valueEncoding":"text""#)),
     ] {
         let read = consumed(key, Some(value), &[]);

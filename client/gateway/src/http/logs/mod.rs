@@ -64,7 +64,7 @@ async fn convert_response(response: Response) -> Response {
     Response::from_parts(parts, Body::from(body))
 }
 
-/// The answer to an export of logs. It is empty if all log records were accepted.
+/// The response to an export of logs. It is empty if all log records were accepted.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LogsExported {
@@ -82,7 +82,7 @@ struct PartialSuccess {
 }
 
 impl LogsExported {
-    /// The answer for the reasons of the rejected log records. The exporter reports them and does not retry.
+    /// The response for the reasons of the rejected log records. The exporter reports them and does not retry.
     pub fn rejecting(mut reasons: impl Iterator<Item = String>) -> LogsExported {
         let first = reasons.next();
         let rejected_log_records = 1 + reasons.count();

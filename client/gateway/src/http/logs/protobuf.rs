@@ -1,4 +1,4 @@
-//! OTLP's messages for logs: an export from Protobuf to OTLP's JSON, and the answers the other way. Pure.
+//! OTLP's messages for logs: an export from Protobuf to OTLP's JSON, and the responses the other way. Pure.
 //!
 //! The JSON is written straight from the bytes, so its limit is also that of the memory. Generated types would take
 //! about a hundred bytes for each byte of an export of empty log records.
@@ -127,7 +127,7 @@ pub(super) fn to_json(export: &[u8], most: usize) -> Result<String> {
     Ok(writer.json)
 }
 
-/// Returns the `ExportLogsServiceResponse` for the same answer in JSON.
+/// Returns the `ExportLogsServiceResponse` for the same response in JSON.
 pub(super) fn response(document: &Value) -> Vec<u8> {
     let partial = &document["partialSuccess"];
     let mut inner = Vec::new();

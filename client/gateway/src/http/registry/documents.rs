@@ -17,7 +17,7 @@ const LATER_PARAMETERS: [&str; 3] = ["normalize", "subject", "format"];
 pub(super) enum Audience {
     /// It may refuse unknown members, as Java clients before 6.2 do.
     Strict,
-    /// Any other client. Serializers take the guid and the rules from the answer to their registration.
+    /// Any other client. Serializers take the guid and the rules from the response to their registration.
     Tolerant,
 }
 

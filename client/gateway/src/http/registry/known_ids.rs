@@ -1,7 +1,7 @@
-//! Repeats the answers of the node in this process to requests for a schema by its id. Consumers that start together
+//! Repeats the responses of the node in this process to requests for a schema by its id. Consumers that start together
 //! all send the same ones, and a call to the node costs several times as much as the rest of a request.
 //!
-//! Schemas, users and access rules are all in the node's metadata, so an answer holds while that stays at one index.
+//! Schemas, users and access rules are all in the node's metadata, so a response holds while that stays at one index.
 //! Only answers that the node gives without asking a majority may be kept.
 //!
 //! For an alias with its own versions, a lagging node can repeat an outdated answer.
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest time for which an answer is repeated: a login can expire, and another node may have answered.
+/// Longest time for which a response is repeated: a login can expire, and another node may have answered.
 const KEPT_FOR: Duration = Duration::from_secs(1);
-/// Memory for answers. Beyond it, new ones are not kept.
+/// Memory for responses. Beyond it, new ones are not kept.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Everything that an answer depends on, except the metadata.
+/// Everything that a response depends on, except the metadata.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Question {
     /// Of the caller, the path and the query.
@@ -48,19 +48,19 @@ impl Answers {
 impl KnownIds {
     /// Returns the body that answers a question while the node's metadata is at `index`.
     pub(super) fn get(&self, index: u64, question: &Question) -> Option<String> {
-        self.0.lock().as_ref().filter(|answers| answers.hold_at(index))?.bodies.get(question).cloned()
+        self.0.lock().as_ref().filter(|responses| responses.hold_at(index))?.bodies.get(question).cloned()
     }
 
     /// Keeps a body. `index` must have been read before the node was asked.
     pub(super) fn insert(&self, index: u64, question: Question, body: &str) {
         let mut slot = self.0.lock();
-        slot.take_if(|answers| answers.index <= index && !answers.hold_at(index));
+        slot.take_if(|responses| responses.index <= index && !responses.hold_at(index));
         let new = || Answers { index, since: Instant::now(), bytes: 0, bodies: BTreeMap::new() };
-        let answers = slot.get_or_insert_with(new);
-        let bytes = answers.bytes + body.len() + size_of::<(Question, String)>();
-        if answers.index == index && bytes <= BYTES_MAX {
-            answers.bytes = bytes;
-            answers.bodies.insert(question, body.to_owned());
+        let responses = slot.get_or_insert_with(new);
+        let bytes = responses.bytes + body.len() + size_of::<(Question, String)>();
+        if responses.index == index && bytes <= BYTES_MAX {
+            responses.bytes = bytes;
+            responses.bodies.insert(question, body.to_owned());
         }
     }
 }

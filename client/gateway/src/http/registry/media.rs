@@ -6,12 +6,12 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIO
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 
-/// The default type of answers.
+/// The default type of responses.
 pub(super) const V1_JSON: &str = "application/vnd.schemaregistry.v1+json";
 const REGISTRY_JSON: &str = "application/vnd.schemaregistry+json";
 const JSON: &str = "application/json";
 
-/// The media type of an answer.
+/// The media type of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MediaType(&'static str);
 

@@ -137,7 +137,7 @@ fn unsupported(media: MediaType, method: &str, path: &str) -> Response {
     response
 }
 
-/// Returns the body of the answer.
+/// Returns the body of the response.
 async fn admit_and_run(app: &AppState, operation: Operation, mut request: Request) -> Result<String> {
     let path = request.extract_parts::<RawPathParams>().await;
     let path = path.map_err(|rejection| RegistryError::invalid(rejection.body_text()))?;

@@ -51,8 +51,8 @@ pub(super) struct Route {
     summary: &'static str,
     /// Names of query parameters in [`PARAMETERS`], separated by spaces.
     query: &'static str,
-    /// Description of the answer.
-    answer: &'static str,
+    /// Description of the response.
+    response: &'static str,
 }
 
 const fn route(
@@ -60,9 +60,9 @@ const fn route(
     operation: Operation,
     summary: &'static str,
     query: &'static str,
-    answer: &'static str,
+    response: &'static str,
 ) -> Route {
-    Route { method, path, operation, summary, query, answer }
+    Route { method, path, operation, summary, query, response }
 }
 
 const VERSION: &str = "`subject`, `version`, `id`, `guid`, `schemaType` and `schema`; `references`, `metadata` and \
@@ -294,7 +294,7 @@ impl Route {
         let mut operation = OperationBuilder::new()
             .tag("schemas")
             .summary(Some(self.summary))
-            .response(status, ResponseBuilder::new().description(self.answer))
+            .response(status, ResponseBuilder::new().description(self.response))
             .response("default", error.content(V1_JSON, content("RegistryError")));
         for (name, place) in self.parameters() {
             let Some((_, kind, about)) = PARAMETERS.iter().find(|(known, ..)| *known == name) else {

@@ -84,7 +84,7 @@ pub(super) async fn read(mut call: Call, operation: Operation) -> Result<Value> 
     Ok(document_of(found, &call, operation))
 }
 
-/// Returns the body of the answer, and keeps it if the schema is in the subject or context that the caller has named.
+/// Returns the body of the response, and keeps it if the schema is in the subject or context that the caller has named.
 /// Any other answer could change with a registration that this node has not applied yet.
 pub(super) async fn read_id(mut call: Call, known: &KnownIds) -> Result<String> {
     let found = find(&mut call, Operation::ById).await?;

@@ -64,7 +64,7 @@ fn document_of(scope: Scope) -> Value {
     Value::Object(members_of(settings, "compatibilityLevel"))
 }
 
-/// The settings that are set. The level has one name in answers to `PUT`, and another in the rest.
+/// The settings that are set. The level has one name in responses to `PUT`, and another in the rest.
 fn members_of(settings: ScopeSettings, level_name: &str) -> Map<String, Value> {
     let json = |text: Option<String>| text.as_deref().map(stored);
     let members = [

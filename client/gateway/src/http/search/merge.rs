@@ -27,7 +27,7 @@ pub(super) struct Budget {
     pub(super) matches: usize,
     pub(super) bytes: u64,
     pub(super) deadline: Instant,
-    /// The deadline while a partition was not read at all. The order of the answer depends on each.
+    /// The deadline while a partition was not read at all. The order of the response depends on each.
     pub(super) last_deadline: Instant,
     /// Whether earlier requests have begun the search, and the bytes allow large reads.
     pub(super) reads_ahead: bool,
@@ -40,7 +40,7 @@ pub(super) enum Stop {
     /// No partition has more that can be read.
     End,
     Matches,
-    /// The answer is full.
+    /// The response is full.
     Size,
     Time,
     Bytes,
@@ -123,7 +123,7 @@ async fn read_round(
     due.sort_by_key(|scan| Reverse(scan.rank()));
     let mut reads = Vec::with_capacity(CONCURRENCY);
     for scan in due {
-        // The match of the first scan is the next one of the answer, so it needs no room.
+        // The match of the first scan is the next one of the response, so it needs no room.
         let is_next = reads.is_empty() && (scan.is_parked || unfinished == 1);
         if reads.len() < CONCURRENCY && (is_next || !scan.is_parked) {
             reads.push(scan.advance(query, Step { is_next, ..step }));

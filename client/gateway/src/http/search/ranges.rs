@@ -55,9 +55,9 @@ pub(super) async fn locate(
     }
     let admin = client.admin();
     let lookups: Vec<_> = by_leader.values().map(|partitions| look_up(&admin, partitions, request)).collect();
-    let answers = join_all(lookups).await;
-    for (partitions, answer) in by_leader.values().zip(answers) {
-        match answer {
+    let responses = join_all(lookups).await;
+    for (partitions, response) in by_leader.values().zip(responses) {
+        match response {
             Err(why) => located.unavailable.extend(partitions.iter().map(|tp| (tp.partition, why.clone()))),
             Ok(found) => {
                 for (tp, (range, end, held_back)) in partitions.iter().zip(found) {

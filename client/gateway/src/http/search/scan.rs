@@ -43,13 +43,13 @@ pub(super) struct Query {
 pub(super) struct Step {
     pub(super) first_window: i64,
     pub(super) window_bytes: u64,
-    /// Matches that the answer has room for.
+    /// Matches that the response has room for.
     pub(super) matches: usize,
     /// Bytes of matches that the scan may hold.
     pub(super) share: u64,
     /// Whether it may hold one match that exceeds its share.
     pub(super) may_exceed: bool,
-    /// Whether its match is the next one of the answer. No other may exceed [`MAX_WAITING_BYTES`].
+    /// Whether its match is the next one of the response. No other may exceed [`MAX_WAITING_BYTES`].
     pub(super) is_next: bool,
 }
 
@@ -118,7 +118,7 @@ impl Scan {
         self.needs_read() && self.frontier.is_none()
     }
 
-    /// The place of the scan's next record in the answer: the largest rank comes first.
+    /// The place of the scan's next record in the response: the largest rank comes first.
     pub(super) fn rank(&self) -> (i64, bool, bool) {
         let time = self.matches.front().map(|(record, _)| record.timestamp_ms).or(self.frontier);
         let rank = time.map_or(i64::MAX, |time| if self.order == Order::Newest { time } else { !time });

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use strandline_client::ConsumerRecord;
 use utoipa::ToSchema;
 
-/// An answer ends with the record that brings it to this size.
+/// A response ends with the record that brings it to this size.
 const ANSWER_BYTES: u64 = 2 << 20;
 
 /// Converts the records of one answer.
@@ -27,7 +27,7 @@ impl RecordWriter {
         RecordWriter { decoder: Decoder::new(app), bytes: 0, schema_error: None }
     }
 
-    /// Whether the answer must end here. Never true before the first record.
+    /// Whether the response must end here. Never true before the first record.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= ANSWER_BYTES || self.decoder.is_full()
     }

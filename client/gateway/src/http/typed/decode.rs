@@ -21,11 +21,11 @@ use uuid::Uuid;
 const MAX_JSON_BYTES: usize = 4 << 20;
 /// A larger key or value is not tried.
 const MAX_STORED_BYTES: usize = 8 * MAX_JSON_BYTES;
-/// An answer ends with the record that brings its decoded JSON to this size.
+/// A response ends with the record that brings its decoded JSON to this size.
 const ANSWER_BYTES: usize = 2 << 20;
-/// An answer ends with the record that brings the time for decoding to this. A few bytes can take long.
+/// A response ends with the record that brings the time for decoding to this. A few bytes can take long.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
-/// An answer ends with the record that names this many unknown schemas. Each is a request to the cluster.
+/// A response ends with the record that names this many unknown schemas. Each is a request to the cluster.
 const MAX_UNKNOWN: usize = 64;
 /// Characters of the reason why a part was not decoded. It may quote the record or the schema.
 const MAX_REASON: usize = 400;
@@ -97,7 +97,7 @@ impl Decoder {
         Decoder { codec, unknown: BTreeMap::new(), bytes: 0, spent: Duration::ZERO, turns: Turns::new() }
     }
 
-    /// Whether the answer must end here. Never true before the first record.
+    /// Whether the response must end here. Never true before the first record.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= ANSWER_BYTES || self.spent >= ANSWER_TIME || self.unknown.len() >= MAX_UNKNOWN
     }
@@ -170,7 +170,7 @@ impl Decoder {
     }
 }
 
-/// Checks that decoded JSON can be part of an answer.
+/// Checks that decoded JSON can be part of a response.
 fn embeddable(json: String) -> Result<Box<RawValue>, String> {
     if json.len() > MAX_JSON_BYTES {
         return Err(format!("the JSON has {} bytes, and at most {MAX_JSON_BYTES} are returned", json.len()));

@@ -28,7 +28,7 @@ const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
 const TURN: Duration = Duration::from_millis(2);
 
 /// Runs a call that may ask the registry, parse a schema and decode. The outer error ends the request: the cluster has
-/// failed or refuses the caller, or the gateway is busy. The inner one is an answer about this schema or record.
+/// failed or refuses the caller, or the gateway is busy. The inner one is a response about this schema or record.
 pub(super) async fn asking<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
@@ -45,7 +45,7 @@ pub(super) async fn asking<T>(
             _ if is_temporary(&error) => error.message().to_owned(),
             _ => return Ok(Err(CodecError::Registry(error))),
         },
-        Ok(answer) => return Ok(answer),
+        Ok(response) => return Ok(response),
     };
     let detail = format!("a schema cannot be looked up: {why}");
     Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schemas-unavailable", detail)

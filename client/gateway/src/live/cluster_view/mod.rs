@@ -106,7 +106,7 @@ impl ClusterView {
         self.reachable && self.topics_index != Some(self.metadata_index)
     }
 
-    /// Applies the answers of all known nodes, and of others found at the bootstrap addresses. Returns a
+    /// Applies the responses of all known nodes, and of others found at the bootstrap addresses. Returns a
     /// message if anything changed.
     pub(super) fn apply_node_views(
         &mut self,
@@ -116,9 +116,9 @@ impl ClusterView {
     ) -> Option<Vec<u8>> {
         let before = self.summary();
         let mut events = Vec::new();
-        for (id, answer) in &nodes {
+        for (id, response) in &nodes {
             let contact = self.contacts.entry(*id).or_default();
-            match answer {
+            match response {
                 Ok(_) => {
                     if contact.silent.is_some() {
                         events.push(EventKind::Node { node: *id, state: "answering" });

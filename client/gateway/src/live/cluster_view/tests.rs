@@ -91,19 +91,19 @@ fn tp(partition: i32) -> TopicPartition {
 fn a_node_that_refuses_connections_is_silent_before_it_is_fenced() {
     let mut cluster = started(3);
     assert_eq!(cluster.apply_node_views(100, all(1), Vec::new()), None, "no message without a change");
-    let mut answers = all(1);
-    answers.insert(3, refused());
-    let change = value(cluster.apply_node_views(300, answers.clone(), Vec::new()));
+    let mut responses = all(1);
+    responses.insert(3, refused());
+    let change = value(cluster.apply_node_views(300, responses.clone(), Vec::new()));
     let node = &change["cluster"]["nodes"][2];
     assert_eq!((&node["state"], &node["answers"]), (&"serving".into(), &false.into()), "{node}");
     assert_eq!((&node["silentSince"], &node["error"]), (&300.into(), &"connection refused".into()));
     assert_eq!(kinds(&change), ["node \"silent\""]);
-    assert_eq!(cluster.apply_node_views(500, answers.clone(), Vec::new()), None, "it is still silent");
+    assert_eq!(cluster.apply_node_views(500, responses.clone(), Vec::new()), None, "it is still silent");
 
     let mut fenced = at(2, Vec::new());
     fenced.brokers[2].fenced = true;
-    answers.insert(1, Ok(fenced));
-    let change = value(cluster.apply_node_views(700, answers, Vec::new()));
+    responses.insert(1, Ok(fenced));
+    let change = value(cluster.apply_node_views(700, responses, Vec::new()));
     assert_eq!(change["cluster"]["nodes"][2]["state"], "fenced");
     assert_eq!(kinds(&change), ["node \"fenced\""]);
     assert!(cluster.topics_are_stale());
@@ -115,12 +115,12 @@ fn a_node_that_refuses_connections_is_silent_before_it_is_fenced() {
 #[test]
 fn a_slow_node_is_silent_only_after_two_timeouts() {
     let mut cluster = started(1);
-    let mut answers = all(1);
-    answers.insert(2, slow());
-    assert_eq!(cluster.apply_node_views(100, answers.clone(), Vec::new()), None);
+    let mut responses = all(1);
+    responses.insert(2, slow());
+    assert_eq!(cluster.apply_node_views(100, responses.clone(), Vec::new()), None);
     assert_eq!(cluster.apply_node_views(200, all(1), Vec::new()), None, "it was only slow");
-    assert_eq!(cluster.apply_node_views(300, answers.clone(), Vec::new()), None);
-    assert_eq!(kinds(&value(cluster.apply_node_views(400, answers, Vec::new()))), ["node \"silent\""]);
+    assert_eq!(cluster.apply_node_views(300, responses.clone(), Vec::new()), None);
+    assert_eq!(kinds(&value(cluster.apply_node_views(400, responses, Vec::new()))), ["node \"silent\""]);
 }
 
 #[test]
@@ -184,11 +184,11 @@ fn history_and_events_are_bounded() {
     let mut cluster = started(1);
     for second in 0..2_000 {
         cluster.traffic.tick(Instant::now(), second * 1000, Reading::default());
-        let mut answers = all(1);
+        let mut responses = all(1);
         if second % 2 == 0 {
-            answers.insert(2, refused());
+            responses.insert(2, refused());
         }
-        cluster.apply_node_views(second * 1000, answers, Vec::new());
+        cluster.apply_node_views(second * 1000, responses, Vec::new());
     }
     assert_eq!((cluster.traffic.history().len(), cluster.events.len()), (MAX_POINTS, MAX_EVENTS));
     assert!(cluster.snapshot().len() < 64 << 10, "{} bytes", cluster.snapshot().len());

@@ -184,7 +184,7 @@ impl<'a> Reading<'a> {
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_unstable();
-        // Names decide among equals, so that all stores give the same answer.
+        // Names decide among equals, so that all stores give the same response.
         if let Some((last, _)) = ranked.get(count - 1).copied() {
             ranked.retain(|(size, _)| *size <= last);
         }

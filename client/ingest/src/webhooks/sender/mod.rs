@@ -19,7 +19,7 @@ use strandline_http::header::{CONTENT_TYPE, RETRY_AFTER};
 use strandline_http::{Client, Guard, Options, Request, StatusCode, read_body};
 use url::Url;
 
-/// Limits for reading the body of an answer, which is only read so that the connection can be used again.
+/// Limits for reading the body of a response, which is only read so that the connection can be used again.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest `Retry-After` that is obeyed.
@@ -43,7 +43,7 @@ pub(super) fn system_lookup() -> Lookup {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) cause: Cause,
-    /// Description for users. It contains neither the URL, which may hold a token, nor the body of the answer.
+    /// Description for users. It contains neither the URL, which may hold a token, nor the body of the response.
     pub(super) error: String,
     /// The pause that the receiver asked for.
     pub(super) retry_after: Option<Duration>,
@@ -99,13 +99,13 @@ impl Sender {
             .header("webhook-timestamp", timestamp_s)
             .header("webhook-signature", self.signer.sign(id, timestamp_s, &body));
         let request = request.body(body).map_err(unavailable)?;
-        let answer = match tokio::time::timeout(self.timeout, self.http.send(request)).await {
-            Ok(answer) => answer.map_err(unavailable)?,
+        let response = match tokio::time::timeout(self.timeout, self.http.send(request)).await {
+            Ok(response) => response.map_err(unavailable)?,
             Err(_) => return Err(unavailable(format!("no response within {:?}", self.timeout))),
         };
-        let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let outcome = judge(answer.status(), retry_after.and_then(|text| pause_in(text, now_ms)));
-        let _ = tokio::time::timeout(ANSWER_TIMEOUT, read_body(answer, MAX_ANSWER_BYTES)).await;
+        let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+        let outcome = judge(response.status(), retry_after.and_then(|text| pause_in(text, now_ms)));
+        let _ = tokio::time::timeout(ANSWER_TIMEOUT, read_body(response, MAX_ANSWER_BYTES)).await;
         outcome
     }
 }

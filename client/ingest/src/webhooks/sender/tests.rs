@@ -34,11 +34,11 @@ fn head(text: &str) -> Answer {
 }
 
 impl Receiver {
-    async fn start(answer: Answer) -> Receiver {
-        Receiver::serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), answer, None)
+    async fn start(response: Answer) -> Receiver {
+        Receiver::serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), response, None)
     }
 
-    fn serve(listener: TcpListener, answer: Answer, tls: Option<TlsAcceptor>) -> Receiver {
+    fn serve(listener: TcpListener, response: Answer, tls: Option<TlsAcceptor>) -> Receiver {
         let address = listener.local_addr().unwrap();
         let receiver = Receiver { address, connections: Arc::default(), requests: Arc::default() };
         let connections = receiver.connections.clone();
@@ -47,8 +47,10 @@ impl Receiver {
             while let Ok((stream, _)) = listener.accept().await {
                 connections.fetch_add(1, Ordering::SeqCst);
                 let _ = match &tls {
-                    None => respond(stream, &answer, &requests).await,
-                    Some(tls) => async { respond(tls.accept(stream).await?, &answer, &requests).await }.await,
+                    None => respond(stream, &response, &requests).await,
+                    Some(tls) => {
+                        async { respond(tls.accept(stream).await?, &response, &requests).await }.await
+                    }
                 };
             }
         });
@@ -64,7 +66,7 @@ impl Receiver {
 
 async fn respond(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    answer: &Answer,
+    response: &Answer,
     requests: &Mutex<Vec<String>>,
 ) -> io::Result<()> {
     let mut request = String::new();
@@ -72,7 +74,7 @@ async fn respond(
         request.push(stream.read_u8().await?.into());
     }
     requests.lock().push(request);
-    match answer {
+    match response {
         Answer::Head(head) => {
             let text = format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
             stream.write_all(text.as_bytes()).await?;
@@ -132,7 +134,7 @@ async fn a_request_has_the_headers_of_the_specification() {
 
 #[tokio::test]
 async fn statuses_and_retry_after_are_understood() {
-    for (answer, cause, seconds) in [
+    for (response, cause, seconds) in [
         ("400 Bad Request", Cause::Refused, None),
         ("500 Oops\r\nretry-after: soon", Cause::Refused, None),
         ("410 Gone", Cause::Gone, None),
@@ -141,11 +143,11 @@ async fn statuses_and_retry_after_are_understood() {
         ("503 Later\r\nretry-after: Thu, 25 Feb 2021 15:03:11 GMT", Cause::Unavailable, Some(60)),
         ("503 Later\r\nretry-after: Thu, 25 Feb 2021 15:00:00 GMT", Cause::Unavailable, None),
     ] {
-        let failure = send(&Receiver::start(head(answer)).await.sender()).await.unwrap_err();
+        let failure = send(&Receiver::start(head(response)).await.sender()).await.unwrap_err();
         assert_eq!(
             (failure.cause, failure.retry_after.map(|pause| pause.as_secs())),
             (cause, seconds),
-            "{answer}"
+            "{response}"
         );
     }
 }

@@ -55,7 +55,7 @@ impl CallerCheck<'_> {
         self
     }
 
-    /// The answers decide what a list leaves out. Nothing is refused by that, so it is not audited.
+    /// The responses decide what a list leaves out. Nothing is refused by that, so it is not audited.
     #[must_use]
     pub fn for_list(mut self, is_list: bool) -> Self {
         self.request.is_list = is_list;
@@ -119,7 +119,7 @@ impl CallerCheck<'_> {
     }
 }
 
-/// The answer to [`Admin::check_access`].
+/// The response to [`Admin::check_access`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessAnswer {
@@ -129,7 +129,7 @@ pub struct AccessAnswer {
     pub expires_at_ms: Option<i64>,
     /// Whether each question is allowed, in their order.
     pub allowed: Vec<bool>,
-    /// The answer holds until this number changes, which is at each change of users or rules.
+    /// The response holds until this number changes, which is at each change of users or rules.
     pub version: u64,
     /// Why the caller's login is refused. Nothing is allowed then.
     pub refused: Option<String>,
@@ -139,13 +139,13 @@ pub struct AccessAnswer {
 }
 
 impl Admin {
-    /// Asks all nodes at once who this client is for them. Their answers differ while the configuration of a running
+    /// Asks all nodes at once who this client is for them. Their responses differ while the configuration of a running
     /// cluster changes. Each node has two seconds and one attempt; one of a release without logins answers `REJECTED`.
     pub async fn who_am_i_at_each_node(&self) -> Vec<Result<WhoAmI>> {
         let inner = &self.client.inner;
         let knows_nodes = inner.metadata.lock().brokers().next().is_some();
         if !knows_nodes {
-            // If this fails, the answers of the bootstrap addresses say why.
+            // If this fails, the responses of the bootstrap addresses say why.
             let request = v1::MetadataRequest::default();
             let _ = tokio::time::timeout(METADATA_TIMEOUT, inner.fetch_metadata(&request)).await;
         }
@@ -161,16 +161,16 @@ impl Admin {
     }
 
     async fn who_am_i_at(&self, address: String) -> Result<WhoAmI> {
-        let answer = self.client.inner.call_connection(&address, METADATA_TIMEOUT, |connection| {
+        let response = self.client.inner.call_connection(&address, METADATA_TIMEOUT, |connection| {
             let mut wire = AccessClient::new(connection.channel);
             wire.who_am_i(v1::WhoAmIRequest {})
         });
-        answer.await.map(WhoAmI::parse).map_err(Error::reject_unsupported)
+        response.await.map(WhoAmI::parse).map_err(Error::reject_unsupported)
     }
 
     /// Checks the login and the rights of somebody else, for a gateway that serves callers with its own
     /// login. `authorization` is the caller's HTTP header, empty without one; `host` the caller's address.
-    /// The cluster writes the answers to its audit log.
+    /// The cluster writes the responses to its audit log.
     ///
     /// # Errors
     /// `ACCESS_DENIED` unless this client may `cluster-action` on the cluster.
@@ -225,7 +225,7 @@ impl Admin {
     }
 
     async fn count_traffic(&self, principal: &str, traffic: v1::TrafficKind, bytes: u64) -> Result<bool> {
-        let answer = self
+        let response = self
             .access(format!("count traffic of {principal}"), Effect::NotIdempotent, |mut wire| {
                 wire.count_traffic(v1::CountTrafficRequest {
                     principal: principal.to_owned(),
@@ -235,7 +235,7 @@ impl Admin {
                 })
             })
             .await?;
-        Ok(answer.has_quota)
+        Ok(response.has_quota)
     }
 }
 

@@ -80,18 +80,18 @@ async fn only_a_node_that_demands_as_much_as_the_cluster_decides_whatever_its_re
     let open = [false, true, false, true].map(|is_old| Node { rules_apply: false, is_old });
     for is_old in [false, true] {
         let (admin, _servers) = start(&[&open[..], &[Node { rules_apply: true, is_old }]].concat());
-        let answers = admin.who_am_i_at_each_node().await;
-        let rules_apply: Vec<bool> = answers.into_iter().map(|me| me.unwrap().rules_apply).collect();
+        let responses = admin.who_am_i_at_each_node().await;
+        let rules_apply: Vec<bool> = responses.into_iter().map(|me| me.unwrap().rules_apply).collect();
         assert_eq!(rules_apply, [false, false, false, false, true]);
         // The order of the nodes is random.
         for _ in 0..20 {
-            let answer = may_delete(&admin).await;
-            assert_eq!((answer.undecided, answer.allowed), (false, vec![false]));
+            let response = may_delete(&admin).await;
+            assert_eq!((response.undecided, response.allowed), (false, vec![false]));
         }
     }
     let (admin, _servers) = start(&open);
     for _ in 0..20 {
-        let answer = may_delete(&admin).await;
-        assert!(answer.undecided && answer.allowed.is_empty(), "{answer:?}");
+        let response = may_delete(&admin).await;
+        assert!(response.undecided && response.allowed.is_empty(), "{response:?}");
     }
 }

@@ -141,7 +141,7 @@ impl GroupState {
     /// The proposed generation is agreed: answers its members.
     fn generation_agreed(&mut self, group: &Arc<Group>, now: Now) {
         self.set_agreed(Some(group.clone()));
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (id, member) in &mut self.members {
             member.synced = false;
             if member.joined {
@@ -149,12 +149,12 @@ impl GroupState {
             }
             if member.is_covered_by(group, id) {
                 member.joined = false;
-                answers.extend(member.join.take().map(|wait| (id.clone(), wait)));
+                responses.extend(member.join.take().map(|wait| (id.clone(), wait)));
             }
         }
-        for (id, wait) in answers {
-            let answer = self.join_answer(&id, wait, None);
-            self.outbox.reply(wait.reply, answer);
+        for (id, wait) in responses {
+            let response = self.join_answer(&id, wait, None);
+            self.outbox.reply(wait.reply, response);
         }
         // Members have joined or left since the proposal.
         let changed = !self.members.keys().eq(group.members.keys())
@@ -187,8 +187,8 @@ impl GroupState {
                 self.members.iter_mut().filter_map(|(id, m)| Some((id.clone(), m.sync.take()?))).collect();
             for (id, reply) in waiting {
                 self.members.get_mut(&id).expect("listed above").extend_session(now);
-                let answer = self.sync_answer(&id);
-                self.outbox.reply(reply, answer);
+                let response = self.sync_answer(&id);
+                self.outbox.reply(reply, response);
             }
         }
     }
@@ -209,8 +209,8 @@ impl GroupState {
             // request.
             self.propose_replacement(successor.clone(), to, info, wait, now);
         } else if let Some(wait) = wait {
-            let answer = self.join_answer(&to, wait, Some(from));
-            self.outbox.reply(wait.reply, answer);
+            let response = self.join_answer(&to, wait, Some(from));
+            self.outbox.reply(wait.reply, response);
         }
     }
 

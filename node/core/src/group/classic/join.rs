@@ -8,7 +8,7 @@ use std::sync::Arc;
 use strandline_metadata::{Command, Group, GroupMember};
 
 impl GroupState {
-    /// Handles JoinGroup. The answer may come with a later event, once the next generation is agreed.
+    /// Handles JoinGroup. The response may come with a later event, once the next generation is agreed.
     pub fn join(&mut self, request: JoinRequest, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
         if let Err(error) = self.try_join(request, reply, now) {
             self.outbox.refuse(reply, error);
@@ -149,7 +149,7 @@ impl GroupState {
         let rebalance = match &self.phase {
             Phase::Empty => unreachable!("an empty group has no members"),
             Phase::Preparing { .. } | Phase::Agreeing { .. } => true,
-            // The answer was lost, or the coordinator changed.
+            // The response was lost, or the coordinator changed.
             Phase::Completing { .. } => !same,
             // A leader joins again when it wants another assignment, for example because topics changed.
             Phase::Stable { .. } => !same || is_leader,
@@ -164,8 +164,8 @@ impl GroupState {
                 let own = now.mono_ms + u64::from(member.info.rebalance_timeout_ms);
                 *sync_deadline = Some(sync_deadline.map_or(own, |d| d.max(own)));
             }
-            let answer = self.join_answer(&id, wait, None);
-            self.outbox.reply(wait.reply, answer);
+            let response = self.join_answer(&id, wait, None);
+            self.outbox.reply(wait.reply, response);
         }
     }
 

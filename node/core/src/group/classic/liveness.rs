@@ -100,7 +100,7 @@ impl GroupState {
         }
     }
 
-    /// The client that waited for this answer has disconnected. Its session time-out starts now.
+    /// The client that waited for this response has disconnected. Its session time-out starts now.
     pub fn abandon(&mut self, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
         for replacement in self.replacing.values_mut() {
             replacement.wait = replacement.wait.filter(|w| w.reply != reply);

@@ -108,7 +108,7 @@ pub(super) struct PendingAssignment {
 }
 
 impl Member {
-    /// Whether the client waits for an answer, in which case it counts as alive.
+    /// Whether the client waits for a response, in which case it counts as alive.
     pub fn waits(&self) -> bool {
         self.join.is_some() || self.sync.is_some()
     }

@@ -44,8 +44,8 @@ impl GroupState {
         member.extend_session(now);
         member.synced = true;
         if agreed.assigned {
-            let answer = self.sync_answer(&id);
-            self.outbox.reply(reply, answer);
+            let response = self.sync_answer(&id);
+            self.outbox.reply(reply, response);
             return Ok(());
         }
         let earlier = member.sync.replace(reply);

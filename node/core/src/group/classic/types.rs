@@ -63,7 +63,7 @@ pub struct JoinRequest {
     /// Name and metadata, in order of preference.
     pub protocols: Vec<(Arc<str>, Arc<[u8]>)>,
     /// JoinGroup 4 and later (KIP-394): a dynamic member first gets an id and must join again with it, so
-    /// that lost answers leave no members without a client. The SDK always does this.
+    /// that lost responses leave no members without a client. The SDK always does this.
     pub require_known_member_id: bool,
     /// JoinGroup 9 and later (KIP-814): a returning static leader can be told to skip the assignment.
     pub can_skip_assignment: bool,
@@ -92,7 +92,7 @@ pub struct JoinAnswer {
     pub protocol: Arc<str>,
     pub leader: Arc<str>,
     pub member_id: Arc<str>,
-    /// All members, in the leader's answer only.
+    /// All members, in the leader's response only.
     pub members: Vec<JoinedMember>,
     /// The leader must use the existing assignment (KIP-814).
     pub skip_assignment: bool,

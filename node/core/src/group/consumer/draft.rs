@@ -276,7 +276,7 @@ pub fn check_epoch<'a>(
         return Err(GroupError::NotCoordinator);
     }
     let current = request.epoch == member.epoch.0;
-    // The answer with the current epoch may have been lost. Then the member's partitions must be among its
+    // The response with the current epoch may have been lost. Then the member's partitions must be among its
     // assigned ones.
     let previous = request.epoch == member.previous_epoch.0
         && request.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));

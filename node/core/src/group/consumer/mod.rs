@@ -15,8 +15,8 @@
 //! step ([`reconcile`]) per heartbeat.
 //!
 //! Invariants:
-//! * only agreed state is sent to members: an answer is taken from the image, after the image shows the state
-//!   on which the answer depends;
+//! * only agreed state is sent to members: a response is taken from the image, after the image shows the state
+//!   on which the response depends;
 //! * a partition has at most one owner, counting members that still have to confirm that they gave it up.
 //!   `apply` checks this again;
 //! * there is one proposal at a time, a compare-and-set on the version from which it was made. So if several
@@ -38,7 +38,7 @@
 //! * a member that confirms a revocation gets another epoch even if it has more partitions to give up;
 //! * a member that knows a higher epoch than this coordinator is told to look for the coordinator, and is not
 //!   fenced;
-//! * a coordinator's first answer to a member contains its assignment, so that no failover can leave it with
+//! * a coordinator's first response to a member contains its assignment, so that no failover can leave it with
 //!   an old one.
 
 pub mod assignor;

@@ -76,7 +76,7 @@ pub struct HeartbeatRequest {
 }
 
 impl HeartbeatRequest {
-    /// Whether the request contains the member's full state, in which case the answer contains its
+    /// Whether the request contains the member's full state, in which case the response contains its
     /// assignment.
     pub fn is_full(&self) -> bool {
         let subscription = self.topics.is_some() || self.regex.is_some();
@@ -92,7 +92,7 @@ pub struct HeartbeatAnswer {
     /// The member's new epoch, or [`LEAVE_EPOCH`] or [`LEAVE_TEMPORARILY_EPOCH`] for a member that left.
     pub epoch: i32,
     pub heartbeat_interval_ms: u32,
-    /// Partitions that the member may consume, if they changed since the last answer or the request was a
+    /// Partitions that the member may consume, if they changed since the last response or the request was a
     /// full one.
     pub assignment: Option<Partitions>,
 }

@@ -1,6 +1,6 @@
 //! The time up to which a copy is known to be complete.
 //!
-//! Each answer from there says: "when you asked, my high watermark was at most this". Once the high watermark here has
+//! Each response from there says: "when you asked, my high watermark was at most this". Once the high watermark here has
 //! reached that offset, a loss of the other side costs nothing that it had acknowledged before the question. The time
 //! is that of the question, on this node's monotonic clock, so it errs only towards a larger lag and needs no agreement
 //! between the clocks of two clusters.

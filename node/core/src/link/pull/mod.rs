@@ -71,7 +71,7 @@ pub struct Survey {
     pub since: Offset,
 }
 
-/// The offsets in an answer to a fetch.
+/// The offsets in a response to a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndsThere {
     pub log_start: Offset,
@@ -152,7 +152,7 @@ pub struct Pull {
     stage: Stage,
     attempt: Attempt,
     /// The offsets there that this attempt has heard last.
-    answer: Option<EndsThere>,
+    response: Option<EndsThere>,
     end_there: Option<Offset>,
     /// A fetch at the log end has been answered.
     has_fetched: bool,
@@ -171,7 +171,7 @@ impl Default for Pull {
         Pull {
             stage: Stage::Unjoined { retry_at_ms: 0 },
             attempt: Attempt::default(),
-            answer: None,
+            response: None,
             end_there: None,
             has_fetched: false,
             unacknowledged: VecDeque::new(),
@@ -231,7 +231,7 @@ impl Pull {
     fn retry_at(&mut self, retry_at_ms: u64) {
         self.stage = Stage::Unjoined { retry_at_ms };
         self.attempt.0 += 1;
-        (self.answer, self.blocked) = (None, None);
+        (self.response, self.blocked) = (None, None);
     }
 
     /// Begins the join.
@@ -242,8 +242,8 @@ impl Pull {
             ..survey
         };
         let Survey { start_there: log_start, end_there: high_watermark, .. } = survey;
-        // A fetch session may leave the partition out of its answers from the start.
-        self.answer = Some(EndsThere { log_start, stable_end: high_watermark, high_watermark });
+        // A fetch session may leave the partition out of its responses from the start.
+        self.response = Some(EndsThere { log_start, stable_end: high_watermark, high_watermark });
         self.end_there = Some(high_watermark);
         self.waiting = None;
         self.lag.forget();
@@ -254,15 +254,15 @@ impl Pull {
         }
     }
 
-    /// Takes the offsets of an answer without an error, to a fetch that was sent at `asked_at_ms`. `None`: the answer says
+    /// Takes the offsets of a response without an error, to a fetch that was sent at `asked_at_ms`. `None`: the response says
     /// that they have not changed.
     pub fn answered(&mut self, ends: Option<EndsThere>, asked_at_ms: u64, now_ms: u64) {
         if let Stage::Probing(_) = self.stage {
             let reason = "the high watermark of the other cluster is below the end of the copy";
             return self.failed(Hindrance::Waiting(reason.to_owned()), now_ms);
         }
-        self.answer = ends.or(self.answer);
-        let Some(ends) = self.answer else { return };
+        self.response = ends.or(self.response);
+        let Some(ends) = self.response else { return };
         self.end_there = Some(ends.high_watermark);
         let position = match &mut self.stage {
             Stage::Comparing(_, search) if ends.high_watermark < search.limit() => {
@@ -271,7 +271,7 @@ impl Pull {
             }
             Stage::Comparing(_, search) => search.position(),
             Stage::Copying(copying) => {
-                // The fetch was in range, whatever the answer claims.
+                // The fetch was in range, whatever the response claims.
                 copying.start_there = ends.log_start.min(copying.end);
                 let end = copying.end;
                 self.has_fetched = true;
@@ -288,7 +288,7 @@ impl Pull {
         self.blocked = is_blocked.then(|| known.unwrap_or((ends.stable_end, now_ms)));
     }
 
-    /// Takes the answer OFFSET_OUT_OF_RANGE.
+    /// Takes the response OFFSET_OUT_OF_RANGE.
     pub fn out_of_range(&mut self, now_ms: u64) {
         match self.stage {
             Stage::Probing(survey) => self.search(survey, Search::below(survey.floor(), survey.end_there)),

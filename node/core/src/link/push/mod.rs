@@ -1,6 +1,6 @@
 //! The way back: copying one partition to a Kafka cluster with Produce, at equal offsets.
 //!
-//! Kafka assigns the offsets itself, so the copy relies on being the only writer there, and checks every answer.
+//! Kafka assigns the offsets itself, so the copy relies on being the only writer there, and checks every response.
 //!
 //! * [`Survey`] finds out where the log there ends, whether it equals this one, and which sequence number comes next.
 //! * [`Shape::next`] turns the log from that offset on into one batch, or into a number of offsets without records.

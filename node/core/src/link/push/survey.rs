@@ -106,7 +106,7 @@ impl Survey {
         (self.start, self.next) = (self.start.max(self.floor), self.next.max(self.floor));
     }
 
-    /// Compares the logs from the wanted offset on. `fetched` are the bytes of the answer, and `there` its committed
+    /// Compares the logs from the wanted offset on. `fetched` are the bytes of the response, and `there` its committed
     /// records, which cover at least one offset.
     pub fn take(
         &mut self,

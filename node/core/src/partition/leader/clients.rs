@@ -1,4 +1,4 @@
-//! The leader's answers to producers and consumers: whether a batch may be appended, whether it is
+//! The leader's responses to producers and consumers: whether a batch may be appended, whether it is
 //! acknowledged, and what is visible.
 
 use super::{Leader, LeaderEpoch, Offset};

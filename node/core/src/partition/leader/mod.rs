@@ -32,7 +32,7 @@ const JOIN_SLACK_MS: u64 = 50;
 pub struct LeaderConfig {
     /// `replica.lag.time.max.ms`: a follower that has not been caught up for this long leaves the ISR.
     pub lag_max_ms: u64,
-    /// An AlterPartition without an answer is proposed again after this time.
+    /// An AlterPartition without a response is proposed again after this time.
     pub resend_ms: u64,
 }
 
@@ -151,7 +151,7 @@ pub struct Effects {
     /// The high watermark advanced to this offset: wake waiting produce requests and consumers, and tell
     /// followers.
     pub high_watermark: Option<Offset>,
-    /// A command to propose to Raft; pass the answer to [`Leader::alter_answer`].
+    /// A command to propose to Raft; pass the response to [`Leader::alter_answer`].
     pub alter: Option<Command>,
     /// Stop at once: waiting produce requests end with an unknown outcome.
     pub deposed: Option<DeposeReason>,
@@ -385,11 +385,11 @@ impl Leader {
 
     /// Handles Raft's answer to one of this leader's AlterPartition proposals, in any order. A rejection ends
     /// nothing: another copy may still be applied.
-    pub fn alter_answer(&mut self, answer: Result<&Partition, &Rejection>, now_ms: u64) -> Effects {
+    pub fn alter_answer(&mut self, response: Result<&Partition, &Rejection>, now_ms: u64) -> Effects {
         if self.deposed.is_some() {
             return Effects::default();
         }
-        match answer {
+        match response {
             Ok(partition) if partition.leader_epoch > self.epoch => {
                 return self.depose(DeposeReason::Epoch(partition.leader_epoch));
             }
@@ -399,7 +399,7 @@ impl Leader {
                 }
                 self.check();
             }
-            // The answer belongs to an earlier epoch in which this broker led.
+            // The response belongs to an earlier epoch in which this broker led.
             Ok(_) => return Effects::default(),
             Err(Rejection::StalePartition { leader_epoch, .. }) if *leader_epoch > self.epoch => {
                 return self.depose(DeposeReason::Epoch(*leader_epoch));
@@ -411,7 +411,7 @@ impl Leader {
         effects
     }
 
-    /// Removes lagging followers from the ISR, stops waiting for late ones, and repeats proposals without an answer.
+    /// Removes lagging followers from the ISR, stops waiting for late ones, and repeats proposals without a response.
     /// Must be called several times within `lag_max_ms` and `resend_ms`, while [`Leader::needs_ticks`].
     pub fn tick(&mut self, now_ms: u64) -> Effects {
         let mut effects = Effects::default();
@@ -541,7 +541,7 @@ impl Leader {
             && !(self.is_slow(id) && self.has_enough_fast(committed))
     }
 
-    /// The effective `min.insync.replicas`. An answer may have admitted a new replica, which then counts, before
+    /// The effective `min.insync.replicas`. A response may have admitted a new replica, which then counts, before
     /// the image shows it. Until then all replicas count: with too low a minimum the high watermark could pass
     /// what a member of the ELR holds.
     pub fn min_insync(&self) -> usize {

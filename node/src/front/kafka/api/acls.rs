@@ -1,4 +1,4 @@
-//! DescribeAcls, CreateAcls, DeleteAcls. While `authorizer.enable` is false, the answers are those of a Kafka
+//! DescribeAcls, CreateAcls, DeleteAcls. While `authorizer.enable` is false, the responses are those of a Kafka
 //! broker without an authorizer, because some tools send these requests along with others (MirrorMaker 2 does
 //! every ten minutes).
 

@@ -232,7 +232,7 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
     }
 }
 
-/// Error code of a topic in the answer to OffsetFetch.
+/// Error code of a topic in the response to OffsetFetch.
 fn right_on(call: &Call, topic: &str) -> Code {
     call.may(Describe, Resource::Topic(topic)).err().map_or(NONE, |error| code(&error))
 }

@@ -100,12 +100,12 @@ pub async fn heartbeat(
     };
     hide_topics(call, &mut beat);
     match call.service.groups.consumer_heartbeat(&request.group_id, beat).await {
-        Ok(answer) => ConsumerGroupHeartbeatResponse::default()
+        Ok(response) => ConsumerGroupHeartbeatResponse::default()
             .with_error_code(NONE)
-            .with_member_id(Some(text(&answer.member_id)))
-            .with_member_epoch(answer.epoch)
-            .with_heartbeat_interval_ms(i32::try_from(answer.heartbeat_interval_ms).unwrap_or(i32::MAX))
-            .with_assignment(answer.assignment.map(|assigned| {
+            .with_member_id(Some(text(&response.member_id)))
+            .with_member_epoch(response.epoch)
+            .with_heartbeat_interval_ms(i32::try_from(response.heartbeat_interval_ms).unwrap_or(i32::MAX))
+            .with_assignment(response.assignment.map(|assigned| {
                 let topics = assigned.by_topic().map(|(topic, of)| {
                     TopicPartitions::default()
                         .with_topic_id(topic.0)

@@ -54,7 +54,7 @@ struct Read {
     /// Number of the partition's [`Entry`].
     number: u64,
     key: Key,
-    answer: PartitionAnswer,
+    response: PartitionAnswer,
     /// Whether the response must not wait for records.
     is_urgent: bool,
     /// Whether an incremental response must contain it.
@@ -77,17 +77,18 @@ struct ReadEnd {
 }
 
 impl Read {
-    fn new(entry: &Entry, answer: PartitionAnswer, end: ReadEnd, request: &FetchRequest) -> Self {
-        let is_urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
-        let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
-        let is_news = is_urgent || has_batches || entry.sent != Some(answer.offsets());
+    fn new(entry: &Entry, response: PartitionAnswer, end: ReadEnd, request: &FetchRequest) -> Self {
+        let is_urgent =
+            response.code != NONE || response.diverging.is_some() || response.preferred_replica >= 0;
+        let has_batches = !response.records.is_empty() || !response.skipped.is_empty();
+        let is_news = is_urgent || has_batches || entry.sent != Some(response.offsets());
         // Here the result depends on no other field of the request, such as its isolation level. With a rack it also
         // depends on the other brokers, and may be that of a follower.
-        let is_at_end = [answer.high_watermark, answer.stable_end] == [entry.wanted.offset; 2];
+        let is_at_end = [response.high_watermark, response.stable_end] == [entry.wanted.offset; 2];
         let is_lasting = is_at_end && !is_urgent && request.rack_id.is_empty();
         // Clients may ask again at once after a storage error, and no other leader would serve them better.
         let is_urgent = is_urgent && !end.has_failed || end.is_remote;
-        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting, end }
+        Read { number: entry.number, key: entry.key.clone(), response, is_urgent, is_news, is_lasting, end }
     }
 }
 
@@ -130,8 +131,8 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
     let (mut read, memory) = wait(call, &request, &mut begun, memory_wanted).await;
     let turn =
-        call.admit(Traffic::Consumed, read.iter().map(|read| read.answer.records.len()).sum(), MAX_MUTE);
-    let with_records = read.iter().filter(|read| !read.answer.records.is_empty());
+        call.admit(Traffic::Consumed, read.iter().map(|read| read.response.records.len()).sum(), MAX_MUTE);
+    let with_records = read.iter().filter(|read| !read.response.records.is_empty());
     let topic_ids = with_records.filter_map(|read| Some(find(&context.image(), &read.key).ok()?.topic));
     call.report_quota(Traffic::Consumed, turn.as_ref().ok().map(|turn| turn.throttle), topic_ids);
     if turn.is_err() {
@@ -143,17 +144,17 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         record(&mut begun.partitions, &read);
         call.front.sessions.lock().finish(begun);
     }
-    let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
+    let bytes: usize = read.iter().map(|read| read.response.records.len()).sum();
     let throttled = turn.map_or(MAX_MUTE, |turn| turn.throttle);
     count(call, &read);
     if span.is_traced() {
-        let failed = read.iter().map(|read| read.answer.code).find(|code| *code != NONE);
+        let failed = read.iter().map(|read| read.response.code).find(|code| *code != NONE);
         span.fetched(bytes, failed.map(|code| format!("error {code}")));
     }
     let partitions: Vec<(TopicKey, PartitionAnswer)> = read
         .into_iter()
         .filter(|read| read.is_news || !incremental)
-        .map(|read| (read.key.topic, read.answer))
+        .map(|read| (read.key.topic, read.response))
         .collect();
     Ok((encode(call, &request, (NONE, session), partitions, throttled).holding(memory.send()), throttled))
 }
@@ -166,15 +167,15 @@ pub fn isolation_of(level: i8) -> Isolation {
 /// Counts the response for metrics.
 fn count(call: &Call, read: &[Read]) {
     let meters = &call.context().meters.kafka;
-    for Read { key, answer, .. } in read {
-        meters.answered(answer.code);
-        if !answer.records.is_empty() {
+    for Read { key, response, .. } in read {
+        meters.answered(response.code);
+        if !response.records.is_empty() {
             let tp = find(&call.context().image(), key).ok();
             call.service.broker.count_fetched(
                 &meters.fetch,
                 tp,
-                answer.records.count(),
-                answer.records.len(),
+                response.records.count(),
+                response.records.len(),
             );
         }
     }
@@ -219,11 +220,11 @@ fn forgotten(call: &Call, request: &FetchRequest) -> Vec<Key> {
 
 /// Stores in the session what the client is sent.
 fn record(partitions: &mut FetchSet, read: &[Read]) {
-    for Read { number, answer, is_lasting, .. } in read {
+    for Read { number, response, is_lasting, .. } in read {
         partitions.record(
             *number,
-            (answer.code == NONE).then_some(answer.offsets()),
-            !answer.records.is_empty(),
+            (response.code == NONE).then_some(response.offsets()),
+            !response.records.is_empty(),
         );
         if *is_lasting {
             partitions.settle(*number);
@@ -258,7 +259,7 @@ async fn wait(
             false => Box::pin(read_all(call, request, &due, &image, &memory)).await,
         };
         drop((due, image));
-        let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
+        let bytes: usize = read.iter().map(|read| read.response.records.len()).sum();
         let loads = read.iter().filter_map(|read| read.end.load.clone()).collect();
         let is_full = bytes > 0 && read.iter().any(|read| read.end.is_cut_short);
         let has_bytes = !wait.missed(loads, bytes == 0) && (bytes >= min_bytes || is_full);
@@ -294,8 +295,8 @@ async fn read_all(
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
     let read = |at: usize, room| async move {
         let mut end = ReadEnd::default();
-        let answer = read_one(call, image, request, due[at], room, memory, &mut end).await;
-        Read::new(due[at], answer.unwrap_or_else(|failed| failed), end, request)
+        let response = read_one(call, image, request, due[at], room, memory, &mut end).await;
+        Read::new(due[at], response.unwrap_or_else(|failed| failed), end, request)
     };
     let most = |at: usize| usize::try_from(due[at].wanted.max_bytes).unwrap_or(0);
     let mut total = 0;
@@ -311,7 +312,7 @@ async fn read_all(
             // forever.
             all.push(read(next, (room, total == 0)).await);
         }
-        total += all[next..].iter().map(|read: &Read| read.answer.records.len()).sum::<usize>();
+        total += all[next..].iter().map(|read: &Read| read.response.records.len()).sum::<usize>();
     }
     all
 }

@@ -340,9 +340,9 @@ mod tests {
     use strandline_record::{Offset, ProducerId};
     use uuid::Uuid;
 
-    fn bytes_of(answer: Answer) -> Bytes {
+    fn bytes_of(response: Answer) -> Bytes {
         let mut bytes =
-            Bytes::from(answer.pieces().filter_map(Piece::in_memory).collect::<Vec<_>>().concat());
+            Bytes::from(response.pieces().filter_map(Piece::in_memory).collect::<Vec<_>>().concat());
         let length = bytes.split_to(4);
         assert_eq!(u32::from_be_bytes(length[..].try_into().unwrap()) as usize, bytes.len());
         bytes
@@ -378,7 +378,7 @@ mod tests {
         for version in 4..=18 {
             let topic = || if version >= 13 { TopicKey::Id(id) } else { TopicKey::Name("t".into()) };
             let partitions = vec![(topic(), full()), (topic(), moved())];
-            let answer = FetchAnswer {
+            let response = FetchAnswer {
                 version,
                 correlation: 77,
                 throttle_ms: 5,
@@ -388,7 +388,7 @@ mod tests {
                 endpoints: &endpoints,
                 registry_mark: (version % 3 == 0).then_some([7; 16]),
             };
-            let mut bytes = bytes_of(answer.encode(partitions));
+            let mut bytes = bytes_of(response.encode(partitions));
             let header = ResponseHeader::decode(&mut bytes, FetchResponse::header_version(version)).unwrap();
             let read = FetchResponse::decode(&mut bytes, version).unwrap();
             assert!(bytes.is_empty(), "version {version} leaves {} bytes", bytes.len());

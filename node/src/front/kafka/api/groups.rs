@@ -148,16 +148,16 @@ pub async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
         false => call.join_group(&request.group_id, join).await,
     };
     match joined {
-        Ok(answer) => JoinGroupResponse::default()
+        Ok(response) => JoinGroupResponse::default()
             .with_error_code(NONE)
-            .with_generation_id(answer.generation.0)
-            .with_protocol_type((call.version >= NULL_PROTOCOL).then(|| text(&answer.protocol_type)))
-            .with_protocol_name(Some(text(&answer.protocol)))
-            .with_leader(text(&answer.leader))
-            .with_skip_assignment(answer.skip_assignment)
-            .with_member_id(text(&answer.member_id))
+            .with_generation_id(response.generation.0)
+            .with_protocol_type((call.version >= NULL_PROTOCOL).then(|| text(&response.protocol_type)))
+            .with_protocol_name(Some(text(&response.protocol)))
+            .with_leader(text(&response.leader))
+            .with_skip_assignment(response.skip_assignment)
+            .with_member_id(text(&response.member_id))
             .with_members(
-                answer
+                response
                     .members
                     .into_iter()
                     .map(|member| {
@@ -200,11 +200,11 @@ pub async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
             .collect(),
     };
     match call.sync_group(&request.group_id, sync).await {
-        Ok(answer) => SyncGroupResponse::default()
+        Ok(response) => SyncGroupResponse::default()
             .with_error_code(NONE)
-            .with_protocol_type(Some(text(&answer.protocol_type)))
-            .with_protocol_name(Some(text(&answer.protocol)))
-            .with_assignment(bytes_of(&answer.assignment)),
+            .with_protocol_type(Some(text(&response.protocol_type)))
+            .with_protocol_name(Some(text(&response.protocol)))
+            .with_assignment(bytes_of(&response.assignment)),
         Err(error) => SyncGroupResponse::default().with_error_code(group_code(&error)),
     }
 }

@@ -100,14 +100,14 @@ pub async fn start(
         Some(TopicPartition { topic: known, partition })
     });
     let (settled, settling) = oneshot::channel();
-    let answers = request.acks != 0;
+    let responses = request.acks != 0;
     call.context().meters.kafka.produce.throttle(throttled);
     let finish = move |call: &Call, places: Vec<ResponsePartition>, results: Vec<PartitionOutcome>| {
         count(call, &places, &results);
         span.produced(results.iter().filter_map(|settling| settling.as_ref().ok()));
         call.context().meters.kafka.produce.took.record(began.elapsed());
         let failed = results.iter().any(|result| !matches!(result, Ok(Ok(_))));
-        let answer = match (answers, failed) {
+        let answer = match (responses, failed) {
             (true, _) => {
                 call.encode(&response(call, places, results, throttled)).map(DeferredAnswer::Answer).ok()
             }
@@ -352,7 +352,7 @@ fn of_partition(
         Ok(Err(error)) => error,
         Err(code) => return blank.with_error_code(code),
     };
-    let answer = blank
+    let response = blank
         .with_error_code(produce_code(&error, call.version))
         .with_error_message(Some(text(&error.to_string())));
     match error {
@@ -366,14 +366,14 @@ fn of_partition(
                     .insert(id.0, endpoint.with_node_id(id).with_host(host).with_port(port).with_rack(rack));
             }
             let leader = LeaderIdAndEpoch::default().with_leader_id(wire_id(leader));
-            answer.with_current_leader(leader.with_leader_epoch(epoch.0))
+            response.with_current_leader(leader.with_leader_epoch(epoch.0))
         }
         // Clients report the other records as part of a batch with invalid records, so that an application
         // can send them again.
         ServeError::InvalidRecords(records) | ServeError::InvalidTimestamp(records) => {
-            answer.with_record_errors(records.iter().map(record_error).collect())
+            response.with_record_errors(records.iter().map(record_error).collect())
         }
-        _ => answer,
+        _ => response,
     }
 }
 

@@ -168,7 +168,7 @@ pub fn update_features(call: &Call, request: &UpdateFeaturesRequest) -> UpdateFe
     let why = results.iter().find_map(|(_, wrong)| wrong.as_deref()).map(text);
     let code = if why.is_some() { InvalidUpdateVersion.code() } else { NONE };
     let response = UpdateFeaturesResponse::default().with_error_code(code).with_error_message(why);
-    // From version 2 on, there is only the answer for all of them.
+    // From version 2 on, there is only the response for all of them.
     if call.version >= 2 {
         return response;
     }

@@ -1,7 +1,7 @@
-//! Names that a request repeats. Where the answer for a name can be much larger than the name, the handler answers it
+//! Names that a request repeats. Where the response for a name can be much larger than the name, the handler answers it
 //! once, so that a small request cannot ask for many copies of a topic, a group or a configuration.
 //!
-//! Kafka answers some lists entry by entry, and a program may read the answers by position. Those lists are only
+//! Kafka answers some lists entry by entry, and a program may read the responses by position. Those lists are only
 //! [`bounded`].
 
 use crate::error::ServeError;

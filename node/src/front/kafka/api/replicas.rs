@@ -316,9 +316,9 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
                 described += producers.len();
                 Ok(producers)
             };
-            let answer = PartitionResponse::default().with_partition_index(*number);
+            let response = PartitionResponse::default().with_partition_index(*number);
             partitions.push(match known.await {
-                Ok(producers) => answer.with_error_code(NONE).with_active_producers(
+                Ok(producers) => response.with_error_code(NONE).with_active_producers(
                     producers
                         .into_iter()
                         .map(|producer| {
@@ -338,10 +338,10 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
                 ),
                 // The message would repeat the name, of any length, for each partition.
                 Err(error @ ServeError::Denied { .. }) if Some(number) != numbers.first() => {
-                    answer.with_error_code(code(&error))
+                    response.with_error_code(code(&error))
                 }
                 Err(error) => {
-                    answer.with_error_code(code(&error)).with_error_message(Some(text(&error.to_string())))
+                    response.with_error_code(code(&error)).with_error_message(Some(text(&error.to_string())))
                 }
             });
         }

@@ -118,7 +118,7 @@ pub async fn init_producer_id(
         (messages::ProducerId(0), 0) => (messages::ProducerId(-1), -1),
         named => named,
     };
-    let answer = match &request.transactional_id {
+    let response = match &request.transactional_id {
         _ if (producer.0 < 0) != (epoch < 0) => Err(InvalidRequest.code()),
         None => {
             call.init_producer_id(producer.0, epoch.into()).await.map_err(|error| producer_id_code(&error))
@@ -129,9 +129,9 @@ pub async fn init_producer_id(
             conclude(call, ApiKey::InitProducerId, id, begun).await?.map(|next| (next.id.0, next.epoch.0))
         }
     };
-    let (id, epoch) = answer.unwrap_or((-1, -1));
+    let (id, epoch) = response.unwrap_or((-1, -1));
     Ok(InitProducerIdResponse::default()
-        .with_error_code(answer.err().unwrap_or(NONE))
+        .with_error_code(response.err().unwrap_or(NONE))
         .with_producer_id(messages::ProducerId(id))
         .with_producer_epoch(epoch))
 }
@@ -196,7 +196,7 @@ pub async fn add_offsets(
     call: &Call,
     request: &AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, Refusal> {
-    let answer = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
+    let response = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
     let id: &str = &request.transactional_id;
     let group: &str = &request.group_id;
     if let Err(error) = check_served_here(call, id).and_then(|()| call.may(Read, Resource::Group(group))) {

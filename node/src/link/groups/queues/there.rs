@@ -122,13 +122,13 @@ async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Queue
     let request = ListGroupsRequest::default().with_types_filter(vec![text(SHARE)]);
     let calls: Vec<_> =
         brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 5..=5, &request))).collect();
-    for answer in join_all(calls).await {
-        let answer = match answer {
+    for response in join_all(calls).await {
+        let response = match response {
             Err(Unequal::Remote(RemoteError::Unsupported(_))) => continue,
-            answer => answer?,
+            response => response?,
         };
-        RemoteError::check(answer.error_code)?;
-        for group in &answer.groups {
+        RemoteError::check(response.error_code)?;
+        for group in &response.groups {
             let name: Arc<str> = group.group_id.as_str().into();
             let is_share = group.group_type.eq_ignore_ascii_case(SHARE);
             if is_share && is_wanted(exchange, only, &name) && groups.len() < MAX_GROUPS {
@@ -157,9 +157,9 @@ async fn start_offsets(exchange: &Exchange<'_>, group: &str) -> Result<Positions
     let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(GroupId(text(group)));
     let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked.with_topics(None)]);
     let mut positions = Positions::new();
-    for answer in exchange.remote.call(Target::Group(group), 0..=0, &request).await?.groups {
-        exists(&exchange.remote, group, answer.error_code)?;
-        for topic in &answer.topics {
+    for response in exchange.remote.call(Target::Group(group), 0..=0, &request).await?.groups {
+        exists(&exchange.remote, group, response.error_code)?;
+        for topic in &response.topics {
             for one in &topic.partitions {
                 let tp = counterpart(exchange, &topic.topic_name, topic.topic_id, one.partition_index);
                 let Some(tp) = tp else { continue };
@@ -240,8 +240,8 @@ pub async fn set_key(remote: &Remote, group: &str, key: &str, value: &str) -> Re
     let resource = AlterConfigsResource::default().with_resource_type(GROUP).with_resource_name(text(group));
     let request =
         IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])]);
-    let answer = remote.call(Target::Any, 1..=1, &request).await?;
-    answer.responses.iter().try_for_each(|one| RemoteError::check(one.error_code))
+    let response = remote.call(Target::Any, 1..=1, &request).await?;
+    response.responses.iter().try_for_each(|one| RemoteError::check(one.error_code))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Interval between checks for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time limit for one node's answer while the new leader is looked for.
+/// Time limit for one node's response while the new leader is looked for.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Move the metadata leadership, and with it the controller, to another voter

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Interval between two requests for the status.
 const POLL_EVERY: Duration = Duration::from_millis(250);
-/// Time within which every node should know of a change. Until then, an answer may show the state before it.
+/// Time within which every node should know of a change. Until then, a response may show the state before it.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// Time within which the link should have removed its fence.
 const UNFENCED_WITHIN: Duration = Duration::from_secs(30);

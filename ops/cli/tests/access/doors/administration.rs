@@ -6,9 +6,9 @@ use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
 
 #[track_caller]
-fn expect(answer: http::Answer, status: u16) -> Value {
-    assert_eq!(answer.status, status, "{answer:?}");
-    if answer.body.is_empty() { Value::Null } else { answer.json() }
+fn expect(response: http::Answer, status: u16) -> Value {
+    assert_eq!(response.status, status, "{response:?}");
+    if response.body.is_empty() { Value::Null } else { response.json() }
 }
 
 #[test]
@@ -20,9 +20,9 @@ fn users_and_rules_change_in_the_callers_name_and_no_password_shows() {
     // This gateway logs in as admin.
     let gateway = cluster.gateway();
     let olga = |method: &str, path: &str, body: Value| {
-        let answer = http_at(&gateway.address, "olga", "x", method, path, &body.to_string());
-        assert!(!answer.body.contains(SECRET), "{answer:?}");
-        answer
+        let response = http_at(&gateway.address, "olga", "x", method, path, &body.to_string());
+        assert!(!response.body.contains(SECRET), "{response:?}");
+        response
     };
     let user = json!({ "name": "<b>/ä", "password": SECRET });
     expect(olga("POST", "/v1/users", user.clone()), 204);
@@ -92,8 +92,8 @@ fn usage_and_resets_count_records_and_show_only_what_the_caller_may_see() {
 
     let reset = |mut body: Value| {
         body["topic"] = "t".into();
-        let answer = admin("POST", "/v1/groups/g/reset", body, 200);
-        [&answer["skipped"], &answer["readAgain"]].map(|count| count.as_i64().expect("a number"))
+        let response = admin("POST", "/v1/groups/g/reset", body, 200);
+        [&response["skipped"], &response["readAgain"]].map(|count| count.as_i64().expect("a number"))
     };
     assert_eq!(reset(json!({ "to": "earliest" })), [0, 0]);
     assert_eq!(reset(json!({ "to": "latest", "dryRun": true })), [10, 0]);

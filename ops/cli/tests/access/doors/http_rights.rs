@@ -1,4 +1,4 @@
-//! Rights over HTTP that depend on the content of a request, or on its answer.
+//! Rights over HTTP that depend on the content of a request, or on its response.
 
 use super::http_as;
 use crate::access::Secured;
@@ -21,9 +21,9 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "*", "--allow", "all"]);
     cluster.admin(&["acl", "add", "--user", "bob", "--group", "*", "--allow", "all"]);
     let ask = |user: &str, method: &str, path: &str, body: &str, status: u16| -> Value {
-        let answer = http_as(&cluster, user, "x", method, path, body);
-        assert_eq!(answer.status, status, "{user}: {method} {path} {body}: {answer:?}");
-        if answer.body.is_empty() { Value::Null } else { answer.json() }
+        let response = http_as(&cluster, user, "x", method, path, body);
+        assert_eq!(response.status, status, "{user}: {method} {path} {body}: {response:?}");
+        if response.body.is_empty() { Value::Null } else { response.json() }
     };
 
     // The topic of an event decides, and the default topic only if the event names none.
@@ -73,9 +73,12 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     });
     // The node refuses at once. A commit of nothing does not reach it, and the gateway remembers answers for a second.
     wait_within("the gateway to forget the rule", crate::access::REVOKED_WITHIN, || {
-        let answer = http_as(&cluster, "alice", "x", "POST", &commit, "{}");
-        assert!(answer.status == 403 || answer.json()["offsets"] == Value::Array(Vec::new()), "{answer:?}");
-        answer.status == 403
+        let response = http_as(&cluster, "alice", "x", "POST", &commit, "{}");
+        assert!(
+            response.status == 403 || response.json()["offsets"] == Value::Array(Vec::new()),
+            "{response:?}"
+        );
+        response.status == 403
     });
     // The consumer continues when another rule allows the topic.
     ask("bob", "POST", "/produce?topic=mine", r#"{"value":6}"#, 200);

@@ -163,9 +163,9 @@ fn wrong_answers(gateway: &str, user: &str, rights: &[Right]) -> Vec<String> {
         let path = path.replace("{id}", "none").replace("{name}", "none").replace("{revision}", "1");
         for (tenant, is_allowed) in cases {
             let path = format!("{path}?{query}{tenant}");
-            let answer = http_at(gateway, user, "x", method, &path, "");
-            if (answer.status != 403) != is_allowed || [401, 429, 500].contains(&answer.status) {
-                wrong.push(format!("{method} {path} with {rights:?}: {} {}", answer.status, answer.body));
+            let response = http_at(gateway, user, "x", method, &path, "");
+            if (response.status != 403) != is_allowed || [401, 429, 500].contains(&response.status) {
+                wrong.push(format!("{method} {path} with {rights:?}: {} {}", response.status, response.body));
             }
         }
     }

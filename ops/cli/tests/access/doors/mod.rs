@@ -173,7 +173,7 @@ pub async fn kafka(wire: &Connection, operation: Operation) -> Outcome {
         DescribeTopic => ask(wire, 9, &metadata_of(TOPIC)).await,
         CreateTopic => {
             let request = create_topic(NOTHING, 1, 1, &[]).with_validate_only(true);
-            // From version 5 on the answer has the configuration, which needs another right.
+            // From version 5 on the response has the configuration, which needs another right.
             ask(wire, 4, &request.with_timeout_ms(5_000)).await
         }
         DeleteTopic => {
@@ -310,10 +310,10 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
         _ => Vec::new(),
     };
     let attempt = |(method, path, body): &(&str, String, &str)| {
-        let answer = http_at(gateway, user, password, method, path, body);
-        match answer.status {
+        let response = http_at(gateway, user, password, method, path, body);
+        match response.status {
             403 => Outcome::Denied,
-            401 => panic!("{user}: {method} {path}: {answer:?}"),
+            401 => panic!("{user}: {method} {path}: {response:?}"),
             _ => Outcome::Served,
         }
     };

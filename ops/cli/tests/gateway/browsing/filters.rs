@@ -65,8 +65,8 @@ fn http_and_the_command_line_select_the_same_records() {
         ],
     );
     for (filter, expected) in SELECTIONS {
-        let answers = site.search_all("t", json!({ "filter": filter, "order": "oldest" }));
-        let records = answers.iter().flat_map(|answer| answer["records"].as_array().expect("records"));
+        let responses = site.search_all("t", json!({ "filter": filter, "order": "oldest" }));
+        let records = responses.iter().flat_map(|response| response["records"].as_array().expect("records"));
         let offsets: Vec<i64> = records.filter_map(|record| record["offset"].as_i64()).collect();
         assert_eq!(offsets, *expected, "{filter}");
         let lines = site.dev.ok(&["consume", "t", "--exit-at-end", "--format", "%o", "--filter", filter]);

@@ -43,15 +43,19 @@ impl Site {
 
     /// Continues a search to its end, and returns all answers.
     fn search_all(&self, topic: &str, mut request: Value) -> Vec<Value> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         loop {
-            let answer = self.search(topic, &request).expect(200);
-            assert_eq!(answer["complete"], answer["cursor"].is_null(), "{request}");
-            assert_ne!(answer["cursor"], request.get("cursor").cloned().unwrap_or(json!("")), "no progress");
-            request["cursor"] = answer["cursor"].clone();
-            answers.push(answer);
+            let response = self.search(topic, &request).expect(200);
+            assert_eq!(response["complete"], response["cursor"].is_null(), "{request}");
+            assert_ne!(
+                response["cursor"],
+                request.get("cursor").cloned().unwrap_or(json!("")),
+                "no progress"
+            );
+            request["cursor"] = response["cursor"].clone();
+            responses.push(response);
             if request["cursor"].is_null() {
-                return answers;
+                return responses;
             }
         }
     }
@@ -62,7 +66,7 @@ impl Site {
     }
 }
 
-fn times(answer: &Value) -> Vec<i64> {
-    let records = answer["records"].as_array().expect("records");
+fn times(response: &Value) -> Vec<i64> {
+    let records = response["records"].as_array().expect("records");
     records.iter().map(|record| record["timestamp"].as_i64().expect("a number")).collect()
 }

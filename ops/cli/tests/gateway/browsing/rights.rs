@@ -37,8 +37,12 @@ async fn a_caller_finds_and_sees_only_what_it_may() {
     post("admin", "/v1/topics/t/records", json!({ "value": { "salary": 5 }, "valueSchema": { "id": id } }))
         .expect(200);
     for (user, found, undecoded) in [("admin", 1, 0), ("bob", 0, 1)] {
-        let answer = post(user, "/v1/topics/t/search", json!({ "filter": "value.salary=5" })).expect(200);
-        assert_eq!((super::times(&answer).len(), &answer["undecoded"]), (found, &json!(undecoded)), "{user}");
+        let response = post(user, "/v1/topics/t/search", json!({ "filter": "value.salary=5" })).expect(200);
+        assert_eq!(
+            (super::times(&response).len(), &response["undecoded"]),
+            (found, &json!(undecoded)),
+            "{user}"
+        );
     }
 
     get("bob", "/v1/cluster/nodes/1/configs").expect(403);
@@ -70,8 +74,8 @@ async fn a_search_without_matches_pays_for_the_bytes_that_it_reads() {
     let metric = r#"strandline_throttled_requests_total{protocol="grpc",request="fetch"} "#;
     wait_for("a search to be held back", || {
         let request = json!({ "filter": "key=absent", "timeMs": 5000 });
-        let answer = send(&cluster, "bob", "POST", "/v1/topics/t/search", &request).expect(200);
-        assert_eq!(answer["complete"], false, "a request with a quota reads about 1 MiB");
+        let response = send(&cluster, "bob", "POST", "/v1/topics/t/search", &request).expect(200);
+        assert_eq!(response["complete"], false, "a request with a quota reads about 1 MiB");
         let page = send(&cluster, "admin", "GET", "/metrics", &json!({})).body;
         page.lines().filter_map(|line| line.strip_prefix(metric)).any(|count| count.parse::<f64>() != Ok(0.0))
     });

@@ -63,12 +63,13 @@ fn a_search_that_ends_with_its_budget_is_not_complete_and_can_be_continued() {
         site.write("t", (part * 1000..(part + 1) * 1000).map(event));
     }
     for (order, budget) in [("newest", "maxBytes"), ("oldest", "maxBytes"), ("newest", "timeMs")] {
-        let answers = site.search_all("t", json!({ "filter": "value.rare=true", "order": order, budget: 1 }));
-        let mut found: Vec<i64> = answers.iter().flat_map(times).collect();
+        let responses =
+            site.search_all("t", json!({ "filter": "value.rare=true", "order": order, budget: 1 }));
+        let mut found: Vec<i64> = responses.iter().flat_map(times).collect();
         found.sort_unstable();
         assert_eq!(found, [7, 1007, 2007, 3007], "{order} {budget}");
-        assert_eq!(answers[0]["stoppedBy"], if budget == "timeMs" { "time" } else { "bytes" });
-        assert_eq!(total(&answers, "searched"), 4000);
+        assert_eq!(responses[0]["stoppedBy"], if budget == "timeMs" { "time" } else { "bytes" });
+        assert_eq!(total(&responses, "searched"), 4000);
     }
     let nothing = site.search("t", &json!({ "filter": "absent", "maxBytes": 1 })).expect(200);
     assert_eq!((times(&nothing).len(), &nothing["complete"]), (0, &json!(false)));
@@ -83,12 +84,13 @@ async fn offsets_that_are_deleted_during_a_search_are_counted_once() {
         site.write(order, (0..100).map(|n| json!({ "timestamp": n, "value": n })));
         let first = site.search(order, &json!({ "order": order, "max": 10 })).expect(200);
         client.admin().delete_records(&TopicPartition::new(order, 0), Some(60)).await.unwrap();
-        let answers = site.search_all(order, json!({ "order": order, "max": 10, "cursor": first["cursor"] }));
-        let mut found: Vec<i64> = answers.iter().flat_map(times).collect();
+        let responses =
+            site.search_all(order, json!({ "order": order, "max": 10, "cursor": first["cursor"] }));
+        let mut found: Vec<i64> = responses.iter().flat_map(times).collect();
         found.sort_unstable();
         assert_eq!(found, left.collect::<Vec<_>>());
-        assert_eq!(total(&answers, "deleted"), deleted);
-        assert_eq!(total(&answers, "searched"), 90 - deleted);
+        assert_eq!(total(&responses, "deleted"), deleted);
+        assert_eq!(total(&responses, "searched"), 90 - deleted);
 
         site.write(order, (100..130).map(|n| json!({ "timestamp": n, "value": n })));
         client.admin().delete_records(&TopicPartition::new(order, 0), Some(120)).await.unwrap();
@@ -107,14 +109,14 @@ fn a_small_budget_of_bytes_does_not_multiply_what_is_read() {
     }
     for order in ["newest", "oldest"] {
         let request = json!({ "order": order, "max": 1000, "maxBytes": 1 << 20, "timeMs": 5000 });
-        let answers = site.search_all("t", request);
-        assert_eq!(answers.iter().flat_map(times).count(), 3200);
-        assert!(total(&answers, "bytes") < 2 * 3200 * 1000, "{order}: {}", total(&answers, "bytes"));
+        let responses = site.search_all("t", request);
+        assert_eq!(responses.iter().flat_map(times).count(), 3200);
+        assert!(total(&responses, "bytes") < 2 * 3200 * 1000, "{order}: {}", total(&responses, "bytes"));
     }
 }
 
-fn total(answers: &[Value], member: &str) -> i64 {
-    answers.iter().map(|answer| answer[member].as_i64().expect("a number")).sum()
+fn total(responses: &[Value], member: &str) -> i64 {
+    responses.iter().map(|response| response[member].as_i64().expect("a number")).sum()
 }
 
 #[test]
@@ -128,13 +130,13 @@ fn large_records_among_small_ones_are_all_returned_in_answers_of_bounded_size() 
         site.write("t", [json!({ "partition": partition, "timestamp": n, "value": "x".repeat(700_000) })]);
     }
     site.write("t", (120..200).map(small));
-    let answers = site.search_all("t", json!({ "max": 1000, "timeMs": 5000 }));
-    assert_eq!(answers.iter().flat_map(times).collect::<Vec<_>>(), (0..200).rev().collect::<Vec<_>>());
-    let bytes = |answer: &Value| -> usize {
-        let records = answer["records"].as_array().expect("records");
+    let responses = site.search_all("t", json!({ "max": 1000, "timeMs": 5000 }));
+    assert_eq!(responses.iter().flat_map(times).collect::<Vec<_>>(), (0..200).rev().collect::<Vec<_>>());
+    let bytes = |response: &Value| -> usize {
+        let records = response["records"].as_array().expect("records");
         records.iter().filter_map(|record| record["value"]["text"].as_str()).map(str::len).sum()
     };
-    assert!(answers.iter().all(|answer| bytes(answer) < 3 << 20));
+    assert!(responses.iter().all(|response| bytes(response) < 3 << 20));
 }
 
 #[test]
@@ -163,20 +165,20 @@ fn a_partition_without_a_leader_is_named_and_searched_when_it_is_back() {
     let search = |request: &Value| http::post(&dev.http(1), "/v1/topics/t/search", &request.to_string());
     let node = dev.pid(3).expect("it runs");
     crate::common::signal(node, libc::SIGSTOP);
-    let mut answer = Value::Null;
+    let mut response = Value::Null;
     wait_for("the other two partitions", || {
-        answer = search(&json!({})).json();
-        answer["records"].as_array().is_some_and(|records| records.len() == 2)
+        response = search(&json!({})).json();
+        response["records"].as_array().is_some_and(|records| records.len() == 2)
     });
     crate::common::signal(node, libc::SIGCONT);
     assert_eq!(
-        (&answer["complete"], answer["unavailable"].as_array().map(Vec::len)),
+        (&response["complete"], response["unavailable"].as_array().map(Vec::len)),
         (&json!(false), Some(1))
     );
-    let rest = json!({ "cursor": answer["cursor"] });
+    let rest = json!({ "cursor": response["cursor"] });
     wait_for("the third partition", || {
         let last = search(&rest).json();
-        last["complete"] == true && last["records"][0]["partition"] == answer["unavailable"][0]["partition"]
+        last["complete"] == true && last["records"][0]["partition"] == response["unavailable"][0]["partition"]
     });
 }
 

@@ -1,5 +1,5 @@
 //! The driver of schema_registry_converter. ops/tests/README.md has the protocol. Each request gets a new encoder or
-//! decoder, so that no cache hides an answer.
+//! decoder, so that no cache hides a response.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +28,7 @@ fn main() -> Result<()> {
     let settings = builder.build()?;
     for line in std::io::stdin().lines() {
         let request: Value = serde_json::from_str(&line?)?;
-        let answer = match request["do"].as_str() {
+        let response = match request["do"].as_str() {
             Some("version") => Ok(json!({"version": "6.0.0"})),
             Some("register") => register(&request, &settings),
             Some("write") => write(&request, settings.clone()),
@@ -36,7 +36,7 @@ fn main() -> Result<()> {
             Some("administer") => administer(&request, &settings),
             other => Err(format!("unknown request {other:?}").into()),
         };
-        println!("{}", answer.unwrap_or_else(|error| json!({"error": error.to_string()})));
+        println!("{}", response.unwrap_or_else(|error| json!({"error": error.to_string()})));
     }
     Ok(())
 }

@@ -66,12 +66,12 @@ fn main() {
         else {
             break;
         };
-        let answer = match answer(&bootstrap, &request, &mut member, &mut producers) {
-            Ok(answer) => answer,
+        let response = match answer(&bootstrap, &request, &mut member, &mut producers) {
+            Ok(response) => response,
             Err(Failure::NotAvailable(why)) => json!({ "na": why }),
             Err(Failure::Error(error)) => json!({ "error": error }),
         };
-        println!("{answer}");
+        println!("{response}");
         let _ = std::io::stdout().flush();
     }
 }

@@ -50,7 +50,7 @@ struct Session {
     expires_ms: u64,
     /// Deadline for confirming a revocation.
     revoke_by: Option<u64>,
-    /// The member's state in the last answer to it.
+    /// The member's state in the last response to it.
     last_sent: Option<Arc<ConsumerMember>>,
     /// Whether the member speaks the classic protocol.
     classic: bool,
@@ -136,7 +136,7 @@ impl ConsumerGroupState {
         self.outbox.take()
     }
 
-    /// Handles ConsumerGroupHeartbeat. The answer may come with a later event, once the state on which it
+    /// Handles ConsumerGroupHeartbeat. The response may come with a later event, once the state on which it
     /// depends is agreed. Only the topics of `image` are used, here and in the other functions.
     pub fn heartbeat(
         &mut self,
@@ -319,7 +319,7 @@ impl ConsumerGroupState {
         let mut waiting = Vec::new();
         let mut asked = BTreeMap::new();
         for w in std::mem::take(&mut self.queue) {
-            // If the member has got an answer since, that belonged to another request. Then this one is old,
+            // If the member has got a response since, that belonged to another request. Then this one is old,
             // and so are the partitions that it reports.
             let current = same_assignment_state(w.seen.as_ref(), self.member(&w.request.member_id));
             let taken = match current || w.request.epoch < JOIN_EPOCH {
@@ -465,7 +465,7 @@ pub fn phase_of(group: &ConsumerGroup) -> GroupPhase {
     }
 }
 
-/// Whether everything that an answer tells the member is the same in `a` and `b`.
+/// Whether everything that a response tells the member is the same in `a` and `b`.
 fn same_assignment_state(a: Option<&Arc<ConsumerMember>>, b: Option<&Arc<ConsumerMember>>) -> bool {
     match (a, b) {
         (None, None) => true,

@@ -48,10 +48,10 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
         Ok(turn) => turn,
         Err(status) => return SessionAnswer { status, ..SessionAnswer::default() },
     };
-    let mut answer = SessionAnswer { lock, ..SessionAnswer::default() };
+    let mut response = SessionAnswer { lock, ..SessionAnswer::default() };
     let mut saves = Vec::new();
     for (&tp, batches) in &request.partitions {
-        answer.partitions.entry(tp).or_default();
+        response.partitions.entry(tp).or_default();
         if !batches.is_empty() {
             let applied = apply(call, request, tp, batches).await;
             saves.push(async move { (tp, async { applied?.saved().await }.await) });
@@ -67,21 +67,21 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
     let (saves, received) = join(join_all(saves), receive(call, request, &turn)).await;
     for (tp, saved) in saves {
         if let Err(error) = saved {
-            let partition = answer.partitions.entry(tp).or_default();
+            let partition = response.partitions.entry(tp).or_default();
             partition.acknowledged = failure(call, tp, &error, code, partition);
         }
     }
     let deliveries = match received {
         None => Vec::new(),
         Some(Ok(Received { partitions, lock, memory })) => {
-            (answer.lock, answer.memory) = (lock, Some(memory));
+            (response.lock, response.memory) = (lock, Some(memory));
             partitions
         }
         // An error of the whole response would report the acknowledgements as failed.
         Some(Err(error)) => turn.partitions.iter().map(|tp| (*tp, Err(error.clone()))).collect(),
     };
     for (tp, delivery) in deliveries {
-        let partition = answer.partitions.entry(tp).or_default();
+        let partition = response.partitions.entry(tp).or_default();
         match delivery {
             Ok(delivery) => {
                 call.front.share_sessions.delivered(request, &delivery.acquired);
@@ -90,7 +90,7 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
             Err(error) => partition.fetched = failure(call, tp, &error, share_fetch_code, partition),
         }
     }
-    answer
+    response
 }
 
 /// Checks the request as a whole, and enters its session.
@@ -208,11 +208,11 @@ fn failure(
     tp: TopicPartition,
     error: &ServeError,
     code: fn(&ServeError) -> Code,
-    answer: &mut PartitionAnswer,
+    response: &mut PartitionAnswer,
 ) -> Status {
     let image = call.context().image();
     if matches!(error, ServeError::NotLeader { .. } | ServeError::Deposed) {
-        answer.leader = image.partition(tp).and_then(|partition| {
+        response.leader = image.partition(tp).and_then(|partition| {
             let leader = image.broker(partition.leader.filter(|id| *id != call.context().id)?)?;
             Some((node_of(call, &image, leader)?, partition.leader_epoch))
         });

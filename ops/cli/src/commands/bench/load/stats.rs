@@ -1,7 +1,7 @@
 //! Counts the outcomes of requests. Pure: times come with each call.
 //!
 //! A request is *acknowledged* (its records are durable as `acks` asks), *refused* (429 or its equivalent;
-//! nothing was done) or *failed* (anything else). Each is counted once, in the second in which its answer
+//! nothing was done) or *failed* (anything else). Each is counted once, in the second in which its response
 //! came. The latency of an acknowledged or refused request counts from when it was due. The time from then
 //! until it was started is its *send lag*.
 
@@ -20,7 +20,7 @@ const RETRY_AFTER_MAX_SECONDS: u64 = 3600;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Acknowledged,
-    /// Nothing was done. Has the time after which to retry, if the answer named one.
+    /// Nothing was done. Has the time after which to retry, if the response named one.
     Refused(Option<Duration>),
     /// A short name of the error, which is the same for equal errors.
     Failed(String),
@@ -61,10 +61,10 @@ impl Window {
     }
 
     /// Counts a request by the times at which it was due, started and answered.
-    pub fn record(&mut self, due: Duration, started: Duration, answered: Duration, answer: Answer) {
+    pub fn record(&mut self, due: Duration, started: Duration, answered: Duration, response: Answer) {
         self.lag.record(started.saturating_sub(due));
         let latency = answered.saturating_sub(due);
-        match answer {
+        match response {
             Answer::Acknowledged => {
                 self.acknowledged += 1;
                 self.latency.record(latency);

@@ -63,7 +63,7 @@ pub struct HttpClient {
     round_bytes: AtomicUsize,
 }
 
-/// Why an attempt has no answer.
+/// Why an attempt has no response.
 enum Fault {
     Temporary(String),
     Lasting(Failure),
@@ -105,18 +105,18 @@ impl HttpClient {
         Ok(HttpClient { url, http, login, timeout, round_bytes: AtomicUsize::new(0) })
     }
 
-    /// Starts counting the bytes of answers anew.
+    /// Starts counting the bytes of responses anew.
     pub fn begin_round(&self) {
         self.round_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Returns the answer to a GET, which must succeed.
+    /// Returns the response to a GET, which must succeed.
     pub async fn required<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let (status, body) = self.get(path).await?;
         self.parse(path, status, &body)
     }
 
-    /// Returns the answer to a GET, or `None` if the server has no such thing or no such route.
+    /// Returns the response to a GET, or `None` if the server has no such thing or no such route.
     pub async fn optional<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Failure> {
         match self.get(path).await? {
             (StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED, _) => {
@@ -150,7 +150,7 @@ impl HttpClient {
                 Ok((status, body)) if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) => {
                     answered(status, &body)
                 }
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(Fault::Temporary(cause)) => cause,
                 Err(Fault::Lasting(failure)) => {
                     return Err(failure.context(format_args!("GET {}{path}", self.url)));

@@ -171,7 +171,7 @@ impl Remote {
         let mode: Option<Value> = self.http.optional(&format!("/mode{rest}")).await?;
         Ok(OwnScope {
             settings: scopes::known(settings.unwrap_or_default()),
-            mode: mode.and_then(|answer| Some(answer.get("mode")?.as_str()?.to_owned())),
+            mode: mode.and_then(|response| Some(response.get("mode")?.as_str()?.to_owned())),
         })
     }
 
@@ -179,9 +179,12 @@ impl Remote {
     async fn max_id(&self, context: &str, id: u32) -> Result<u32, Failure> {
         let subject =
             if context.is_empty() { String::new() } else { format!("&subject={}", escaped(context)) };
-        let answer: Option<Value> =
+        let response: Option<Value> =
             self.http.optional(&format!("/schemas/ids/{id}?fetchMaxId=true{subject}")).await?;
-        Ok(answer.and_then(|answer| u32::try_from(answer.get("maxId")?.as_u64()?).ok()).unwrap_or(0).max(id))
+        Ok(response
+            .and_then(|response| u32::try_from(response.get("maxId")?.as_u64()?).ok())
+            .unwrap_or(0)
+            .max(id))
     }
 }
 

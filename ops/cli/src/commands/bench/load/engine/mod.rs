@@ -29,7 +29,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Room for one request in flight; over HTTP, a connection.
 pub trait Slot: Send + 'static {
-    /// Sends request `n` and waits for its answer. The future may be dropped at any point, and the next call
+    /// Sends request `n` and waits for its response. The future may be dropped at any point, and the next call
     /// must still work.
     fn send(&mut self, n: u64) -> impl Future<Output = Answer> + Send;
 }
@@ -42,7 +42,7 @@ pub struct Plan {
     pub warmup: Duration,
     /// Time from the start of a request after which it has failed.
     pub timeout: Duration,
-    /// After a refusal, the slot pauses for as long as the answer asks.
+    /// After a refusal, the slot pauses for as long as the response asks.
     pub heed_retry_after: bool,
     /// Waits for due times with an [`ExactTimer`].
     pub exact: bool,
@@ -59,7 +59,7 @@ pub struct Measured {
     pub started: u64,
     /// Requests that were acknowledged during the warm-up.
     pub warmup_acknowledged: u64,
-    /// From the end of the warm-up to the end of the schedule, or to the last answer if that is later.
+    /// From the end of the warm-up to the end of the schedule, or to the last response if that is later.
     pub elapsed: Duration,
     pub client_cpu: Duration,
     pub cluster_cpu: Option<Duration>,
@@ -158,7 +158,7 @@ pub async fn run<S: Slot>(
             },
         }
     }
-    // Counts the answers since the last tick. A part too short for its own rate is only in the totals.
+    // Counts the responses since the last tick. A part too short for its own rate is only in the totals.
     let point = ticks.tick(&mut all, watched, measuring)?;
     if measuring && point.t - points.last().map_or(0.0, |last: &Point| last.t) >= 0.5 {
         each_second(&point, false);
@@ -258,22 +258,22 @@ async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch:
         let measured = due >= warmup;
         shared.in_flight.fetch_add(1, Relaxed);
         shared.started.fetch_add(u64::from(measured), Relaxed);
-        let answer = timeout_at(shared.begun + started + timeout, slot.send(n)).await;
-        let answer = answer.unwrap_or_else(|_| Answer::Failed("no response in time".to_owned()));
+        let response = timeout_at(shared.begun + started + timeout, slot.send(n)).await;
+        let response = response.unwrap_or_else(|_| Answer::Failed("no response in time".to_owned()));
         shared.in_flight.fetch_sub(1, Relaxed);
         let answered = shared.begun.elapsed();
-        let wait = match answer {
+        let wait = match response {
             Answer::Refused(Some(wait)) if heed_retry_after => wait,
             _ => Duration::ZERO,
         };
         {
             let mut windows = shared.windows.lock().unwrap_or_else(PoisonError::into_inner);
             if measured {
-                windows.now.record(due, started, answered, answer);
+                windows.now.record(due, started, answered, response);
                 windows.last_answer = answered;
             } else {
-                windows.warmup_acknowledged += u64::from(answer == Answer::Acknowledged);
-                windows.warmup.record(due, started, answered, answer);
+                windows.warmup_acknowledged += u64::from(response == Answer::Acknowledged);
+                windows.warmup.record(due, started, answered, response);
             }
         }
         if !wait.is_zero() {

@@ -11,14 +11,14 @@ struct Fake {
     takes: Duration,
     stall: std::ops::Range<u64>,
     sent: Arc<Mutex<Vec<u64>>>,
-    answer: Answer,
+    response: Answer,
 }
 
 impl Fake {
     fn new(takes: u64) -> Fake {
         let begun = Instant::now();
         let takes = Duration::from_millis(takes);
-        Fake { begun, takes, stall: 0..0, sent: Arc::default(), answer: Answer::Acknowledged }
+        Fake { begun, takes, stall: 0..0, sent: Arc::default(), response: Answer::Acknowledged }
     }
 }
 
@@ -30,7 +30,7 @@ impl Slot for Fake {
             sleep_until(self.begun + Duration::from_millis(self.stall.end)).await;
         }
         tokio::time::sleep(self.takes).await;
-        self.answer.clone()
+        self.response.clone()
     }
 }
 
@@ -77,7 +77,7 @@ async fn every_request_is_sent_once_at_its_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stall_is_in_the_latency_of_every_request_that_it_delayed() {
-    // 1 s without an answer, one slot: the 100 requests that were due meanwhile waited from 1 s down to nothing.
+    // 1 s without a response, one slot: the 100 requests that were due meanwhile waited from 1 s down to nothing.
     let fake = Fake { stall: 1000..2000, ..Fake::new(1) };
     let (measured, _) = go(plan(Rate::PerSecond(100.0), 0, 5), 1, fake).await;
     assert_eq!((measured.total.acknowledged, measured.due), (500, Some(500)));
@@ -131,11 +131,11 @@ async fn a_closed_loop_keeps_every_slot_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_and_unanswered_requests_are_counted_separately() {
-    let refused = Fake { answer: Answer::Refused(Some(Duration::from_secs(1))), ..Fake::new(1) };
+    let refused = Fake { response: Answer::Refused(Some(Duration::from_secs(1))), ..Fake::new(1) };
     let (measured, _) = go(plan(Rate::PerSecond(10.0), 0, 2), 2, refused).await;
     assert_eq!((measured.total.refused, measured.total.retry_after[&1]), (20, 20));
     // Told to wait for a second, each of two slots comes at 0, 1 and 2 s.
-    let refused = Fake { answer: Answer::Refused(Some(Duration::from_secs(1))), ..Fake::new(1) };
+    let refused = Fake { response: Answer::Refused(Some(Duration::from_secs(1))), ..Fake::new(1) };
     let heeding = Plan { heed_retry_after: true, ..plan(Rate::Max, 0, 3) };
     assert_eq!(go(heeding, 2, refused).await.0.total.refused, 6);
     let (measured, _) = go(plan(Rate::PerSecond(1.0), 0, 3), 8, Fake::new(60_000)).await;

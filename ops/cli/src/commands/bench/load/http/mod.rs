@@ -1,7 +1,7 @@
 //! Requests over HTTP/1.1. Each slot has a connection and sends one request at a time.
 //!
-//! All requests have the same head, so that a request costs one `write`, and its answer one `read` and the
-//! parsing of its head. Only the status and `Retry-After` of an answer are used, and the type of a problem. A
+//! All requests have the same head, so that a request costs one `write`, and its response one `read` and the
+//! parsing of its head. Only the status and `Retry-After` of a response are used, and the type of a problem. A
 //! server may close an idle connection. This is noticed before the next request is written and is not an
 //! error.
 
@@ -127,13 +127,13 @@ pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Resu
 /// Asks a gateway whether it is ready. `hint` is the advice if it does not respond.
 async fn ready(address: &str, timeout: Duration, hint: &str) -> Result<(), Failure> {
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {address}\r\n\r\n");
-    let answer = ask(address, request.as_bytes(), timeout).await.map_err(|error| {
+    let response = ask(address, request.as_bytes(), timeout).await.map_err(|error| {
         Failure::new(Exit::Unreachable, format_args!("no response from http://{address}: {error}")).hint(hint)
     })?;
-    if answer.status == 200 {
+    if response.status == 200 {
         return Ok(());
     }
-    let message = format_args!("http://{address} is not ready: {}", kind_of(&answer));
+    let message = format_args!("http://{address} is not ready: {}", kind_of(&response));
     Err(Failure::new(Exit::Unreachable, message).hint("`strandline cluster status` shows what is missing"))
 }
 
@@ -154,7 +154,7 @@ async fn create_topic(address: &str, topic: &str, args: &LoadArgs, timeout: Dura
     };
     match ask(address, request.as_bytes(), timeout).await {
         Ok(Response { status: 201 | 409, .. }) => Ok(()),
-        Ok(answer) => Err(failed(kind_of(&answer))),
+        Ok(response) => Err(failed(kind_of(&response))),
         Err(error) => Err(failed(error.to_string())),
     }
 }
@@ -169,14 +169,14 @@ async fn ask(address: &str, request: &[u8], timeout: Duration) -> Result<Respons
 }
 
 /// Short name of an error: its status, and the type from its problem document.
-fn kind_of(answer: &Response) -> String {
-    let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+fn kind_of(response: &Response) -> String {
+    let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     // This text comes from the network and goes to a terminal. Only the characters of the gateway's types are
     // allowed.
     let plain = |kind: &&str| kind.len() < 64 && kind.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
     match document["type"].as_str().and_then(|kind| kind.rsplit('#').next()).filter(plain) {
-        Some(kind) => format!("HTTP {} {kind}", answer.status),
-        None => format!("HTTP {}", answer.status),
+        Some(kind) => format!("HTTP {} {kind}", response.status),
+        None => format!("HTTP {}", response.status),
     }
 }
 
@@ -203,7 +203,7 @@ impl HttpSlot {
 
 impl Slot for HttpSlot {
     async fn send(&mut self, n: u64) -> Answer {
-        // Taken out while in use: if this future is dropped in the middle of an answer, the connection is not
+        // Taken out while in use: if this future is dropped in the middle of a response, the connection is not
         // used again.
         let usable = self.connection.take().filter(Connection::is_open);
         let mut connection = match usable {
@@ -217,17 +217,17 @@ impl Slot for HttpSlot {
         self.request.clear();
         self.request.extend_from_slice(&target.heads[self.at]);
         target.events.body(n, target.batch, &mut self.request);
-        let answer = match connection.exchange(&self.request).await {
+        let response = match connection.exchange(&self.request).await {
             Err(error) => return Answer::Failed(error.to_string()),
-            Ok(answer) => answer,
+            Ok(response) => response,
         };
-        if answer.keep_alive {
+        if response.keep_alive {
             self.connection = Some(connection);
         }
-        match answer.status {
+        match response.status {
             200 | 202 => Answer::Acknowledged,
-            429 => Answer::Refused(answer.retry_after),
-            _ => Answer::Failed(kind_of(&answer)),
+            429 => Answer::Refused(response.retry_after),
+            _ => Answer::Failed(kind_of(&response)),
         }
     }
 }

@@ -63,7 +63,7 @@ struct Cluster {
     connections: RwLock<BTreeMap<String, Arc<Connection>>>,
     /// Locked while a connection is opened, so that each address gets only one.
     opening: Mutex<()>,
-    /// Time of the last request for the layout. Slots that wait for this lock share its answer.
+    /// Time of the last request for the layout. Slots that wait for this lock share its response.
     asked: Mutex<Instant>,
     acks: i16,
     timeout_ms: i32,
@@ -274,8 +274,8 @@ impl KafkaSlot {
         let code = if cluster.acks == 0 {
             connection.send(PRODUCE, &request, cluster.deadline).await.map(|()| Some(0))
         } else {
-            let answer = connection.call(PRODUCE, &request, cluster.deadline).await;
-            answer.map(|answer| produced(&answer).map(|partition| partition.error_code))
+            let response = connection.call(PRODUCE, &request, cluster.deadline).await;
+            response.map(|response| produced(&response).map(|partition| partition.error_code))
         };
         // The report counts errors by their text, so it has no details.
         let failed = |why: &str| Attempt::Done(Answer::Failed(why.to_owned()));
@@ -313,7 +313,7 @@ impl Slot for KafkaSlot {
         loop {
             let layout = self.cluster.layout();
             match self.attempt(n, &layout).await {
-                Attempt::Done(answer) => return answer,
+                Attempt::Done(response) => return response,
                 // The engine drops this future when the request's time is over.
                 Attempt::Retry => {
                     sleep(RETRY_PAUSE).await;

@@ -13,7 +13,7 @@ use strandline_record::{BatchBuilder, Compression};
 const METADATA: i16 = 9;
 const CREATE_TOPICS: i16 = 5;
 pub const PRODUCE: i16 = 9;
-/// Maximum number of partitions in an answer, because each takes memory.
+/// Maximum number of partitions in a response, because each takes memory.
 const PARTITIONS_MAX: usize = 1 << 20;
 
 /// Checks that the node supports the versions used here.
@@ -44,12 +44,13 @@ pub async fn create_topic(
     let replicas =
         topic.replication.map_or(Ok(-1), i16::try_from).map_err(|_| "too many replicas".to_owned())?;
     let request = requests::create_topic(&topic.topic, topic.partitions, replicas, &configs);
-    let answer = connection.call(CREATE_TOPICS, &request, within).await.map_err(|error| error.to_string())?;
-    let code = answer.topics.first().map_or(-1, |topic| topic.error_code);
+    let response =
+        connection.call(CREATE_TOPICS, &request, within).await.map_err(|error| error.to_string())?;
+    let code = response.topics.first().map_or(-1, |topic| topic.error_code);
     match ResponseError::try_from_code(code) {
         None | Some(ResponseError::TopicAlreadyExists) => Ok(()),
         Some(error) => {
-            let message = answer.topics.first().and_then(|topic| topic.error_message.as_ref());
+            let message = response.topics.first().and_then(|topic| topic.error_message.as_ref());
             Err(format!("cannot create topic {}: {error:?}: {}", topic.topic, message.map_or("", |m| m)))
         }
     }
@@ -58,12 +59,13 @@ pub async fn create_topic(
 /// Asks for the leaders of the topic's partitions.
 ///
 /// # Errors
-/// The answer is invalid, or the topic has an error.
+/// The response is invalid, or the topic has an error.
 pub async fn metadata(connection: &Connection, topic: &str, within: Duration) -> Result<Layout, String> {
     let request = requests::metadata_of(topic);
-    let answer = connection.call(METADATA, &request, within).await.map_err(|error| error.to_string())?;
-    let nodes = answer.brokers.iter().map(|node| (node.node_id.0, format!("{}:{}", &*node.host, node.port)));
-    let found = answer.topics.first().ok_or_else(|| format!("the response has no topic {topic}"))?;
+    let response = connection.call(METADATA, &request, within).await.map_err(|error| error.to_string())?;
+    let nodes =
+        response.brokers.iter().map(|node| (node.node_id.0, format!("{}:{}", &*node.host, node.port)));
+    let found = response.topics.first().ok_or_else(|| format!("the response has no topic {topic}"))?;
     if found.error_code != 0 {
         return Err(format!("topic {topic}: {:?}", ResponseError::try_from_code(found.error_code)));
     }

@@ -8,12 +8,12 @@ pub fn example() -> Report {
     let mut total = Window::new();
     for n in 0..950 {
         let due = ms(n * 10);
-        let answer = match n {
+        let response = match n {
             0 => Answer::Failed("HTTP 503 cluster-not-ready".to_owned()),
             n if n % 10 == 9 => Answer::Refused(Some(ms(1000))),
             _ => Answer::Acknowledged,
         };
-        total.record(due, due + ms(1), due + ms(2 + n / 10), answer);
+        total.record(due, due + ms(1), due + ms(2 + n / 10), response);
     }
     let points = (1..=10)
         .map(|t| Point {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Maximum size of the status line and headers of an answer.
+/// Maximum size of the status line and headers of a response.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 64;
 /// Bytes of an error's body that are kept. The rest is read and discarded.
@@ -14,15 +14,15 @@ const ERROR_BYTES_KEPT: usize = 4096;
 /// Maximum size of a body.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 
-/// The reason why there is no answer.
+/// The reason why there is no response.
 #[derive(Debug)]
 pub enum ExchangeError {
     Io(std::io::Error),
-    /// The connection ended before the answer did.
+    /// The connection ended before the response did.
     Closed,
-    /// The answer is not valid HTTP/1.1, or exceeds a limit.
+    /// The response is not valid HTTP/1.1, or exceeds a limit.
     NotHttp,
-    /// No answer came in time.
+    /// No response came in time.
     TimedOut,
 }
 
@@ -45,7 +45,7 @@ impl From<std::io::Error> for ExchangeError {
     }
 }
 
-/// An answer to a request.
+/// A response to a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Response {
     pub status: u16,
@@ -78,7 +78,7 @@ impl Connection {
         Ok(Connection { stream, buffer: BytesMut::with_capacity(4096) })
     }
 
-    /// Whether the connection is open and the server has sent nothing since the last answer.
+    /// Whether the connection is open and the server has sent nothing since the last response.
     pub fn is_open(&self) -> bool {
         let would_block = |result: std::io::Result<usize>| {
             result.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
@@ -86,7 +86,7 @@ impl Connection {
         self.buffer.is_empty() && would_block(self.stream.try_read(&mut [0]))
     }
 
-    /// Sends a request and reads its answer to the end.
+    /// Sends a request and reads its response to the end.
     pub async fn exchange(&mut self, request: &[u8]) -> Result<Response, ExchangeError> {
         self.stream.write_all(request).await?;
         let (mut response, length) = self.head().await?;
@@ -111,7 +111,7 @@ impl Connection {
         }
     }
 
-    /// Reads the head of an answer, and skips interim answers (1xx).
+    /// Reads the head of a response, and skips interim answers (1xx).
     async fn head(&mut self) -> Result<(Response, Length), ExchangeError> {
         loop {
             if !self.buffer.is_empty()
@@ -195,7 +195,7 @@ fn keep(response: &mut Response, bytes: &[u8]) {
     }
 }
 
-/// Parses the head of an answer. Returns its size, its content, and how the end of the body is found; `None`
+/// Parses the head of a response. Returns its size, its content, and how the end of the body is found; `None`
 /// if the head is incomplete.
 fn parse_head(bytes: &[u8]) -> Result<Option<(usize, Response, Length)>, ExchangeError> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];

@@ -24,8 +24,8 @@ async fn served(pieces: &'static [&'static [u8]], requests: usize) -> Connection
 async fn an_answer_in_pieces_is_read_to_its_end_and_the_connection_used_again() {
     let mut connection = served(&[b"HTTP/1.1 200 OK\r\nconte", b"nt-length: 5\r\n\r\nhe", b"llo"], 3).await;
     for _ in 0..3 {
-        let answer = connection.exchange(b"ping").await.unwrap();
-        assert_eq!((answer.status, answer.keep_alive, answer.body.len()), (200, true, 0));
+        let response = connection.exchange(b"ping").await.unwrap();
+        assert_eq!((response.status, response.keep_alive, response.body.len()), (200, true, 0));
     }
     assert!(matches!(connection.exchange(b"ping").await, Err(ExchangeError::Closed | ExchangeError::Io(_))));
     assert!(!connection.is_open());
@@ -35,9 +35,9 @@ async fn an_answer_in_pieces_is_read_to_its_end_and_the_connection_used_again() 
 async fn errors_keep_their_body_and_refusals_their_retry_after() {
     static REFUSAL: [&[u8]; 1] =
         [b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 2\r\ncontent-length: 14\r\n\r\n{\"type\":\"/d#x\""];
-    let answer = served(&REFUSAL, 1).await.exchange(b"ping").await.unwrap();
-    assert_eq!((answer.status, answer.retry_after), (429, Some(Duration::from_secs(2))));
-    assert_eq!(answer.body, b"{\"type\":\"/d#x\"");
+    let response = served(&REFUSAL, 1).await.exchange(b"ping").await.unwrap();
+    assert_eq!((response.status, response.retry_after), (429, Some(Duration::from_secs(2))));
+    assert_eq!(response.body, b"{\"type\":\"/d#x\"");
 }
 
 #[tokio::test]
@@ -49,13 +49,13 @@ async fn chunks_interim_answers_and_bodies_that_end_with_the_connection_are_read
     ];
     let mut connection = served(chunked, 2).await;
     for _ in 0..2 {
-        let answer = connection.exchange(b"ping").await.unwrap();
-        assert_eq!((answer.status, answer.keep_alive), (500, true));
-        assert_eq!(answer.body, b"abc0123456789abcdef");
+        let response = connection.exchange(b"ping").await.unwrap();
+        assert_eq!((response.status, response.keep_alive), (500, true));
+        assert_eq!(response.body, b"abc0123456789abcdef");
     }
-    let answer =
+    let response =
         served(&[b"HTTP/1.1 404 No\r\n\r\nnothing", b" here"], 1).await.exchange(b"ping").await.unwrap();
-    assert_eq!((answer.keep_alive, &*answer.body), (false, &b"nothing here"[..]));
+    assert_eq!((response.keep_alive, &*response.body), (false, &b"nothing here"[..]));
     static CLOSING: [&[u8]; 1] = [b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"];
     assert!(!served(&CLOSING, 1).await.exchange(b"ping").await.unwrap().keep_alive);
 }
@@ -69,8 +69,8 @@ async fn invalid_http_and_excessive_lengths_are_refused() {
         b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nffffffffff\r\n",
     ] {
         let pieces: &'static [&'static [u8]] = Box::leak(Box::new([wrong]));
-        let answer = served(pieces, 1).await.exchange(b"ping").await;
-        assert!(matches!(answer, Err(ExchangeError::NotHttp)), "{answer:?}");
+        let response = served(pieces, 1).await.exchange(b"ping").await;
+        assert!(matches!(response, Err(ExchangeError::NotHttp)), "{response:?}");
     }
     static ENDLESS: [&[u8]; 1] = [&[b'x'; 2 * HEAD_BYTES_MAX]];
     assert!(served(&ENDLESS, 1).await.exchange(b"ping").await.is_err());
