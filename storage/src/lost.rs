@@ -5,8 +5,8 @@
 //!   orphaned/<log>.cut-<leader epoch>.spare-<from>-<until>/<first offset>-<end offset>-<records>.log
 //! ```
 //!
-//! The second kind holds *spare* records: those below the rewind's offset that had to go too. The other cluster has
-//! them, so they are deleted once they have been copied again.
+//! The second kind holds *spare* records: records below the rewind's offset that had to be removed too. The other
+//! cluster has them, so they are deleted once they have been copied again.
 //!
 //! Each file holds about [`FILE_BYTES`] of batches, as a segment does, without markers and aborted records. The directory
 //! gets its name when all files are durable, so it is complete or missing.
@@ -14,7 +14,7 @@
 use crate::checkpoint::{orphaned_root, sync_dir_or_end};
 use crate::disk::{Disk, OpenMode, TEMPORARY_SUFFIX};
 use crate::error::ReadError;
-use crate::log::PartitionLog;
+use crate::log::{BatchesAndAborted, PartitionLog};
 use crate::segment::{LOGS, ORPHANED, log_dir_name, parse_log_dir};
 use crate::shared::Shared;
 use crate::store::Store;
@@ -64,6 +64,14 @@ pub struct LostBatches {
     pub next_offset: Option<Offset>,
 }
 
+/// The parts of a directory's name.
+#[derive(PartialEq, Eq)]
+struct RangeId {
+    tp: TopicPartition,
+    leader_epoch: LeaderEpoch,
+    is_spare: bool,
+}
+
 /// A file, as its name describes it.
 struct LostFile {
     path: PathBuf,
@@ -81,8 +89,8 @@ impl PartitionLog {
         self.keep(epoch, None, from..self.log_end())
     }
 
-    /// Like [`keep_lost`](Self::keep_lost), for the records below `until` that a truncation to `to` removes. That takes
-    /// whole batches, and the last one that is kept may have records from `until` on.
+    /// Like [`keep_lost`](Self::keep_lost), for the records below `until` that a truncation to `to` removes. It removes
+    /// whole batches, so the last copied batch may have records from `until` on.
     pub fn keep_spare(
         self: &Arc<Self>,
         to: Offset,
@@ -107,13 +115,13 @@ impl PartitionLog {
     pub fn drop_spare(&self, epoch: LeaderEpoch, copied: Option<Offset>) -> Result<(), ReadError> {
         let disk = &*self.shared.disk;
         let copied = copied.unwrap_or(Offset(i64::MAX));
-        let meant = Some((self.topic_partition(), epoch, true));
+        let wanted = Some(RangeId { tp: self.topic_partition(), leader_epoch: epoch, is_spare: true });
         let mut dirs = Vec::new();
         for place in orphaned_places(disk, &self.shared.root).map_err(failed)? {
             dirs.extend(disk.read_dir(&place).map_err(failed)?);
         }
         for dir in dirs {
-            if !dir.is_dir || parse_id(&dir.name) != meant {
+            if !dir.is_dir || parse_id(&dir.name) != wanted {
                 continue;
             }
             let files = lost_files(disk, &dir.path).map_err(failed)?;
@@ -122,14 +130,13 @@ impl PartitionLog {
                 continue;
             }
             for file in files.iter().filter(|file| file.start < copied) {
-                let dropped = match file.end <= copied {
-                    true => disk.remove_file(&file.path),
+                if file.end <= copied {
+                    disk.remove_file(&file.path).map_err(failed)?;
+                } else {
                     // Readers begin at the offset in the name.
-                    false => {
-                        disk.rename(&file.path, &dir.path.join(file_name(copied, file.end, file.records)))
-                    }
-                };
-                dropped.map_err(failed)?;
+                    let shortened = dir.path.join(file_name(copied, file.end, file.records));
+                    disk.rename(&file.path, &shortened).map_err(failed)?;
+                }
             }
         }
         Ok(())
@@ -150,13 +157,7 @@ impl PartitionLog {
         let mut next = offsets.start.max(self.log_start());
         let end = offsets.end;
         while next < end {
-            let read = || self.read(next, FILE_BYTES, true, end);
-            let found = self.read_with_aborted(read).or_else(|error| match error {
-                // Records whose outcome is damaged are kept too.
-                ReadError::DamagedRange { .. } => Ok((read()?, Vec::new())),
-                error => Err(error),
-            });
-            next = match found {
+            next = match self.read_to_keep(next, end) {
                 Ok((read, aborted)) => copy.add(next, &read.bytes, &aborted)?,
                 Err(ReadError::DamagedRange { to, .. }) => to,
                 Err(error) => return Err(error),
@@ -165,8 +166,16 @@ impl PartitionLog {
         copy.finish()
     }
 
-    /// Begins a copy of the records at `offsets`, of which about `remote_bytes` are not in this log. They are spare ones
-    /// if `spare_until` is given. `None`: the copy exists, and is durable. Waits for the disk.
+    fn read_to_keep(self: &Arc<Self>, from: Offset, end: Offset) -> Result<BatchesAndAborted, ReadError> {
+        match self.read_with_aborted(|| self.read(from, FILE_BYTES, true, end)) {
+            // Records are kept too if the outcome of their transaction is in a damaged range.
+            Err(ReadError::DamagedRange { .. }) => Ok((self.read(from, FILE_BYTES, true, end)?, Vec::new())),
+            read => read,
+        }
+    }
+
+    /// Begins a copy of the records at `offsets`, of which about `remote_bytes` are not in this log. They are spare
+    /// records if `spare_until` is given. `None`: the copy exists, and is durable. Waits for the disk.
     pub fn begin_lost(
         &self,
         epoch: LeaderEpoch,
@@ -183,7 +192,8 @@ impl PartitionLog {
         let kept = orphaned.join(&name);
         let temporary = orphaned.join(name + TEMPORARY_SUFFIX);
         if disk.exists(&kept).map_err(failed)? {
-            return sync_dir_or_end(&self.shared, &orphaned).map(|()| None).map_err(failed);
+            sync_dir_or_end(&self.shared, &orphaned).map_err(failed)?;
+            return Ok(None);
         }
         if disk.exists(&temporary).map_err(failed)? {
             disk.remove_dir_all(&temporary).map_err(failed)?;
@@ -242,25 +252,26 @@ impl LostCopy {
         aborted: &[AbortedTransaction],
     ) -> Result<Offset, ReadError> {
         let committed = committed_in_log(batches, from, aborted).batches;
-        let (bytes, after, records) = match BatchIter::new(batches).next() {
-            _ if !committed.is_empty() => (committed.bytes().clone(), committed.end(), committed.count()),
+        let (bytes, after, records) = if !committed.is_empty() {
+            (committed.bytes().clone(), committed.end(), committed.count())
+        } else if let Some(Ok((header, batch))) = BatchIter::new(batches).next() {
             // A batch with malformed records, which old releases accepted, is kept as it is.
-            Some(Ok((header, batch))) => {
-                (batches.slice_ref(batch), header.next_offset(), header.count().unsigned_abs().into())
-            }
-            _ => return Err(ReadError::Failed(format!("the log has no batch at offset {from}"))),
+            (batches.slice_ref(batch), header.next_offset(), header.count().unsigned_abs().into())
+        } else {
+            return Err(ReadError::Failed(format!("the log has no batch at offset {from}")));
         };
         if records > 0 {
             self.shared.admit(bytes.len()).map_err(failed)?;
             let path = self.temporary.join(file_name(from, after, records));
             let file = self.shared.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
-            file.write_all_at(&[IoSlice::new(&bytes)], 0).and_then(|()| file.sync_data()).map_err(failed)?;
+            file.write_all_at(&[IoSlice::new(&bytes)], 0).map_err(failed)?;
+            file.sync_data().map_err(failed)?;
             self.has_records = true;
         }
         Ok(after)
     }
 
-    /// Gives the directory its name, durably. One without records is removed.
+    /// Gives the directory its name, durably. A directory without records is removed.
     pub fn finish(mut self) -> Result<(), ReadError> {
         if !self.has_records {
             return Ok(());
@@ -287,10 +298,10 @@ impl Store {
         let mut ranges = Vec::new();
         for place in orphaned_places(&*self.shared().disk, &self.shared().root)? {
             for entry in self.shared().disk.read_dir(&place)? {
-                let Some((tp, leader_epoch, is_spare)) = parse_id(&entry.name).filter(|_| entry.is_dir)
-                else {
+                if !entry.is_dir {
                     continue;
-                };
+                }
+                let Some(RangeId { tp, leader_epoch, is_spare }) = parse_id(&entry.name) else { continue };
                 let files = lost_files(&*self.shared().disk, &entry.path)?;
                 let (Some(first), Some(last)) = (files.first(), files.last()) else { continue };
                 ranges.push(LostRange {
@@ -317,13 +328,14 @@ impl Store {
     pub fn read_lost(&self, id: &str, from: Offset) -> io::Result<LostBatches> {
         let disk = &*self.shared().disk;
         // The id comes from a client, so it becomes a path only in the form that `keep_lost` gives it.
-        for place in orphaned_places(disk, &self.shared().root)?.iter().filter(|_| parse_id(id).is_some()) {
-            let dir = place.join(id);
-            if disk.exists(&dir)? {
-                let mut files = lost_files(disk, &dir)?.into_iter().filter(|file| file.end > from);
+        let is_valid = parse_id(id).is_some();
+        for place in orphaned_places(disk, &self.shared().root)? {
+            if is_valid && disk.exists(&place.join(id))? {
+                let mut files = lost_files(disk, &place.join(id))?.into_iter().filter(|file| file.end > from);
                 let Some(file) = files.next() else { return Ok(LostBatches::default()) };
                 let batches = disk.read_file(&file.path, FILE_BYTES_MAX)?.into();
-                return Ok(LostBatches { batches, next_offset: files.next().map(|_| file.end) });
+                let next_offset = if files.next().is_some() { Some(file.end) } else { None };
+                return Ok(LostBatches { batches, next_offset });
             }
         }
         Err(io::Error::new(io::ErrorKind::NotFound, "this node keeps no cut records under that name"))
@@ -332,12 +344,16 @@ impl Store {
 
 /// The `orphaned` directories that exist. The second is used if the logs have their own file system.
 fn orphaned_places(disk: &dyn Disk, root: &Path) -> io::Result<Vec<PathBuf>> {
-    let places = [root.join(ORPHANED), root.join(LOGS).join(ORPHANED)].into_iter();
-    places.filter_map(|place| disk.exists(&place).map(|is| is.then_some(place)).transpose()).collect()
+    let mut places = Vec::new();
+    for place in [root.join(ORPHANED), root.join(LOGS).join(ORPHANED)] {
+        if disk.exists(&place)? {
+            places.push(place);
+        }
+    }
+    Ok(places)
 }
 
-/// Returns the partition and the rewind's epoch of a directory, and whether its records are spare.
-fn parse_id(id: &str) -> Option<(TopicPartition, LeaderEpoch, bool)> {
+fn parse_id(id: &str) -> Option<RangeId> {
     let (log, rest) = id.split_once(INFIX)?;
     let (epoch, is_spare) = match rest.split_once(SPARE_INFIX) {
         Some((epoch, offsets)) if offsets.split('-').all(|offset| offset.parse::<u64>().is_ok()) => {
@@ -345,7 +361,7 @@ fn parse_id(id: &str) -> Option<(TopicPartition, LeaderEpoch, bool)> {
         }
         _ => (rest, false),
     };
-    Some((parse_log_dir(log)?, epoch.parse().ok()?, is_spare))
+    Some(RangeId { tp: parse_log_dir(log)?, leader_epoch: epoch.parse().ok()?, is_spare })
 }
 
 fn file_name(start: Offset, end: Offset, records: u64) -> String {

@@ -5,14 +5,14 @@
 //!
 //! | Evidence | Marker |
 //! |---|---|
-//! | the remains are those of batches of records | none |
+//! | the damaged bytes are recognizable as data batches | none |
 //! | the segment's index was written before the damage | the one that was lost, if any |
 //! | the next segment's index shows that it was still open | none |
 //! | the producer's next marker has the next number | none |
 //! | none | abort |
 //!
 //! If there are more such aborts than lost offsets, the batches of those transactions become fillers instead. A replica
-//! that copies a loss [follows its source](super::precedent).
+//! that copies a loss [follows its source](super::source_decisions).
 //!
 //! The old file is copied to `orphaned/`. A range that may hold a marker is not given up while an earlier range
 //! remains, which may hide the start of its transaction.
@@ -20,13 +20,12 @@
 //! The intact batches inside the range are given up too. If one held a tombstone that compaction had not applied yet,
 //! the key's older value is valid again.
 
-use super::precedent::{Precedents, Treatment};
 use super::rewrite::Rewrite;
+use super::source_decisions::{SourceDecision, SourceDecisions};
 use super::{Boundary, Hole, Piece, View, joined};
 use crate::checkpoint::{self, Kind};
 use crate::error::RepairError;
-use crate::index;
-use crate::log::{AppendState, PartitionLog, StorageFault, build_loaded, index_path};
+use crate::log::{AppendState, PartitionLog, StorageFault, build_loaded};
 use crate::producers::Producers;
 use crate::segment::Segment;
 use std::collections::BTreeMap;
@@ -72,7 +71,10 @@ pub(super) fn filler_like(filler: &BatchHeader, offsets: Range<Offset>) -> Vec<u
 /// Returns the fillers for lost offsets: one for each leader epoch.
 pub(super) fn fillers(view: &View, mut offsets: Range<Offset>) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
-        let base = Some(offsets.start).filter(|base| *base < offsets.end)?;
+        if offsets.is_empty() {
+            return None;
+        }
+        let base = offsets.start;
         let epoch = view.epochs.at(base.max(view.start)).unwrap_or_default();
         let widest = Offset(base.get().saturating_add(i32::MAX.into())).min(offsets.end);
         offsets.start = view.epochs.start_above(epoch).map_or(widest, |next| next.min(widest));
@@ -82,6 +84,13 @@ pub(super) fn fillers(view: &View, mut offsets: Range<Offset>) -> impl Iterator<
     })
 }
 
+/// Returns the marker that replaces a lost one. A number that is too low only makes the leader write a marker again.
+fn replacement_marker(before: &Producers, producer: ProducerId, outcome: TransactionOutcome) -> Marker {
+    let epoch = before.epoch_of(producer).unwrap_or_default();
+    let (number, _) = before.transactions.of(producer).last_ended.unwrap_or_default();
+    Marker { producer, epoch, outcome, number }
+}
+
 /// The transactions that must end in a lost range.
 #[derive(Default)]
 struct Endings {
@@ -89,18 +98,18 @@ struct Endings {
     markers: Vec<Marker>,
     /// See [`AcceptedLoss::aborted`].
     unknown: Vec<(ProducerId, Offset)>,
-    /// Those whose batches become fillers.
+    /// Producer and first offset of the transactions whose batches become fillers.
     removed: Vec<(ProducerId, Offset)>,
 }
 
 impl PartitionLog {
-    /// Gives up the records in `offsets` that are still damaged when they are read once more. Readers then pass them like
-    /// compacted ones. The change is durable when this returns.
+    /// Gives up the records in `offsets` that are still damaged when they are read once more. Readers then skip them
+    /// like compacted records. The change is durable when this returns.
     ///
     /// # Errors
     /// [`RepairError::Failed`] if they may hold the marker of a transaction that an earlier damaged range hides.
     pub fn accept_loss(self: &Arc<Self>, offsets: Range<Offset>) -> Result<AcceptedLoss, RepairError> {
-        self.accept_loss_like(offsets, &Precedents::default())
+        self.accept_loss_like(offsets, &SourceDecisions::default())
     }
 
     /// Checks that no later repair can bring back batches whose marker was in `offsets`. They would join their producer's
@@ -109,22 +118,27 @@ impl PartitionLog {
         let inner = self.lock_for_repair()?;
         let mut holes =
             inner.damage.after(offsets.start).iter().take_while(|it| it.from.offset < offsets.end);
-        let may_hold_marker = holes.any(|hole| hole.may_hold_marker);
-        let mut earlier = inner.damaged_ranges().into_iter().map(|it| it.start..it.end.min(offsets.start));
-        match earlier.find(|it| !it.is_empty() && inner.transactions.begin_below(it.end)) {
-            Some(range) if may_hold_marker => Err(RepairError::Failed(format!(
-                "offsets {} to {} must be repaired or given up first, because a transaction may begin there",
-                range.start,
-                range.end.plus(-1)
-            ))),
-            _ => Ok(()),
+        if !holes.any(|hole| hole.may_hold_marker) {
+            return Ok(());
         }
+        for range in inner.damaged_ranges() {
+            let earlier = range.start..range.end.min(offsets.start);
+            if !earlier.is_empty() && inner.transactions.begin_below(earlier.end) {
+                return Err(RepairError::Failed(format!(
+                    "offsets {} to {} must be repaired or given up first, because a transaction may begin there",
+                    earlier.start,
+                    earlier.end.plus(-1)
+                )));
+            }
+        }
+        Ok(())
     }
 
+    /// Like [`accept_loss`](Self::accept_loss), following the decisions of the replica that has accepted it first.
     pub(super) fn accept_loss_like(
         self: &Arc<Self>,
         offsets: Range<Offset>,
-        precedents: &Precedents,
+        decisions: &SourceDecisions,
     ) -> Result<AcceptedLoss, RepairError> {
         self.examine_holes();
         self.check_order_of_loss(&offsets)?;
@@ -133,18 +147,23 @@ impl PartitionLog {
         loop {
             let view = self.lock_for_repair()?.view(self.topic_partition());
             from = from.max(view.start);
-            let hole = view.damage.after(from).first().filter(|it| it.from.offset.max(from) < offsets.end);
-            let Some(segment) = hole.and_then(|hole| view.segment_of(hole.from.offset)) else { break };
+            let Some(first) = view.damage.after(from).first().copied() else { break };
+            if first.from.offset.max(from) >= offsets.end {
+                break;
+            }
+            let Some(segment) = view.segment_of(first.from.offset) else { break };
             let holes = view.damage.of(&segment).to_vec();
             let mut rewrite = Rewrite::new(self, view, vec![segment]);
             for hole in holes {
                 let lost = hole.from.offset.max(from)..hole.to.offset.min(offsets.end);
                 if !lost.is_empty() {
-                    accepted.aborted.extend(rewrite.give_up(segment, &hole, lost.clone(), precedents)?);
+                    let aborted = rewrite.give_up(segment, &hole, lost.clone(), decisions)?;
+                    accepted.aborted.extend(aborted);
                     accepted.lost.push(lost);
                 }
             }
-            accepted.kept_in.extend(rewrite.install(true)?);
+            let kept_in = rewrite.install(true)?;
+            accepted.kept_in.extend(kept_in);
             from = segment.end;
         }
         accepted.lost = joined(accepted.lost.into_iter());
@@ -154,10 +173,13 @@ impl PartitionLog {
             tracing::error!(log = %self.topic_partition(), lost = ?accepted.lost, aborted = ?accepted.aborted,
                 "damaged records were given up");
         }
-        match checkpoint::run(&self.shared, Kind::Running).map_err(|error| self.sync_failed(error))? {
-            true => self.lock_for_repair().map(|_| accepted),
-            false => Err(RepairError::StorageFull),
+        let outcome = self.check_sync(checkpoint::run(&self.shared, Kind::Running))?;
+        if outcome == checkpoint::Outcome::DiskFull {
+            return Err(RepairError::StorageFull);
         }
+        // The store may have stopped, or the log may have been deleted, during the checkpoint.
+        drop(self.lock_for_repair()?);
+        Ok(accepted)
     }
 }
 
@@ -168,9 +190,9 @@ impl Rewrite {
         segment: Segment,
         hole: &Hole,
         lost: Range<Offset>,
-        precedents: &Precedents,
+        decisions: &SourceDecisions,
     ) -> Result<Vec<(ProducerId, Offset)>, RepairError> {
-        let Endings { mut markers, unknown, mut removed } = self.endings(segment, hole, &lost, precedents)?;
+        let Endings { mut markers, unknown, mut removed } = self.endings(segment, hole, &lost, decisions)?;
         let room = usize::try_from(lost.end.get() - lost.start.get()).unwrap_or(usize::MAX);
         if unknown.len() > room {
             markers.clear();
@@ -180,10 +202,11 @@ impl Rewrite {
             self.removed.extend(removed.iter().map(|(producer, first)| (*producer, *first..lost.start)));
             let from = removed.iter().map(|(_, first)| *first).fold(self.segments[0].base, Offset::min);
             let affected = self.view.segments.iter().filter(|it| it.end > from && it.end <= segment.end);
-            (self.segments, self.changes_history) = (affected.copied().collect(), true);
+            self.segments = affected.copied().collect();
+            self.changes_history = true;
         }
         let mut next = lost.start;
-        // A commit without room was in another hole.
+        // If the offsets do not suffice for a commit marker, the lost marker was in another hole.
         for marker in markers.iter().take(room) {
             let mut batch = marker.to_batch(MARKER_TIMESTAMP).to_vec();
             write_base_offset(&mut batch, next);
@@ -204,66 +227,74 @@ impl Rewrite {
         build_loaded(&self.log.shared, &self.view, &earlier.chain([prefix]).collect())
     }
 
+    /// Decides how the transactions that are open before `lost` end: see the table in the module's head.
     fn endings(
         &self,
         segment: Segment,
         hole: &Hole,
         lost: &Range<Offset>,
-        precedents: &Precedents,
+        decisions: &SourceDecisions,
     ) -> Result<Endings, StorageFault> {
-        let shared = &self.log.shared;
-        let view = &self.view;
         let mut endings = Endings::default();
-        if !hole.may_hold_marker && precedents.is_empty() || !view.transactions.begin_below(lost.start) {
+        let may_end_any = hole.may_hold_marker || !decisions.is_empty();
+        if !may_end_any || !self.view.transactions.begin_below(lost.start) {
             return Ok(endings);
         }
         let before = self.state_before(segment, hole)?.producers;
         let next_markers = self.markers_after(hole, &before)?;
-        let stored = index::read(&*shared.disk, &index_path(shared, view.tp, &segment), &segment);
-        let after = stored.filter(|file| file.end >= lost.end).and_then(|file| file.producers);
-        // A number that is too low only makes the leader write a marker again.
-        let last_number = |producer| before.transactions.of(producer).last_ended.unwrap_or_default().0;
-        let marker = |producer, outcome: TransactionOutcome| {
-            let epoch = before.epoch_of(producer).unwrap_or_default();
-            Marker { producer, epoch, outcome, number: last_number(producer) }
+        // The state after the lost range, from an index that was written before the damage.
+        let after = match self.read_index(&segment) {
+            Some(file) if file.end >= lost.end => file.producers,
+            _ => None,
         };
         let mut aborted = Vec::new();
         if let Some(after) = &after {
             after.transactions.aborted().collect(&(lost.start..lost.start), &mut aborted);
-            let ended_here = aborted.iter().filter(|it| it.marker_offset < lost.end);
-            endings.markers.extend(ended_here.map(|it| marker(it.producer, Aborted)));
-        }
-        let later = view.segment_of(segment.end).and_then(|next| {
-            index::read(&*shared.disk, &index_path(shared, view.tp, &next), &next)?.producers
-        });
-        for (first, producer) in before.transactions.open() {
-            let precedent = precedents.of(&before, producer);
-            if precedent == Some(Treatment::Removed) {
-                endings.markers.retain(|marker| marker.producer != producer);
-                endings.removed.push((producer, first));
+            for transaction in aborted.iter().filter(|it| it.marker_offset < lost.end) {
+                endings.markers.push(replacement_marker(&before, transaction.producer, Aborted));
             }
-            let stays_open =
-                later.as_ref().is_some_and(|later| later.transactions.of(producer).open == Some(first));
-            if precedent.is_some() || stays_open || !hole.may_hold_marker {
+        }
+        let in_next_segment = match self.view.segment_of(segment.end) {
+            Some(next) => self.read_index(&next).and_then(|file| file.producers),
+            None => None,
+        };
+        for (first, producer) in before.transactions.open() {
+            match decisions.of(&before, producer) {
+                Some(SourceDecision::Kept) => continue,
+                Some(SourceDecision::Removed) => {
+                    endings.markers.retain(|marker| marker.producer != producer);
+                    endings.removed.push((producer, first));
+                    continue;
+                }
+                None => {}
+            }
+            let stays_open = in_next_segment
+                .as_ref()
+                .is_some_and(|later| later.transactions.of(producer).open == Some(first));
+            if stays_open || !hole.may_hold_marker {
                 continue;
             }
-            let next = next_markers.get(&producer);
+            let next_marker = next_markers.get(&producer);
             if let Some(after) = &after {
                 let is_committed = aborted.iter().all(|it| it.producer != producer)
                     && after.transactions.of(producer).open.is_none_or(|open| open >= lost.start);
                 // A later commit in this segment may be the transaction's own, and serves as well.
                 let ends_later =
-                    next.is_some_and(|(next, at)| next.outcome == Committed && *at < segment.end);
+                    next_marker.is_some_and(|(marker, at)| marker.outcome == Committed && *at < segment.end);
                 if is_committed && !ends_later {
-                    endings.markers.push(marker(producer, Committed));
+                    endings.markers.push(replacement_marker(&before, producer, Committed));
                 }
-            } else if next
-                .zip(before.transactions.of(producer).last_ended)
-                .is_none_or(|((next, _), (last, _))| next.number != last.next())
-            {
-                endings.markers.push(marker(producer, Aborted));
-                endings.unknown.push((producer, first));
+                continue;
             }
+            if let Some((marker, _)) = next_marker
+                && let Some((last_number, _)) = before.transactions.of(producer).last_ended
+                && marker.number == last_number.next()
+            {
+                // No marker of this producer is missing.
+                continue;
+            }
+            endings.markers.push(replacement_marker(&before, producer, Aborted));
+            endings.unknown.push((producer, first));
         }
         Ok(endings)
     }
@@ -281,8 +312,10 @@ impl Rewrite {
         {
             let from = if segment.number == hole.number { hole.to } else { Boundary::start_of(segment) };
             self.view.walk(&self.log.shared, *segment).run(from, |piece| {
+                if is_done {
+                    return ControlFlow::Break(());
+                }
                 match piece {
-                    _ if is_done => return ControlFlow::Break(()),
                     Piece::Hole(later) => is_done = later.may_hold_marker,
                     Piece::Batch(header, batch) => {
                         if let Some(marker) = Marker::from_batch(batch)

@@ -1,14 +1,15 @@
 //! Damaged ranges: the log knows these offsets and their leader epochs, but their bytes are wrong, unreadable or missing.
 //!
 //! ```text
-//!   a read, a rebuild or the scrub meets bad bytes ──► [walk] to the next intact batch ([resync]) ──► a hole
-//!   hole ──► the bytes are intact again: it goes
+//!   a read, a rebuild or the scrub finds bad bytes ──► [walk] to the next intact batch ([resync]) ──► a hole
+//!   hole ──► the bytes are intact again: the hole is removed
 //!        ──► [repair]: another copy has the batches ──┐
 //!        ──► [loss]: an operator gives them up ───────┴──► [rewrite]: a new file replaces the segment
 //! ```
 //!
 //! A *hole* is the part of a damaged range that lies in one segment. Invariants:
-//! * Holes are sorted and disjoint. Each lies in a listed segment, between two boundaries of batches.
+//! * Holes are sorted and disjoint. Each lies in a listed segment, between two batch boundaries. Every checkpoint
+//!   asserts this ([`Damage::is_sound`]).
 //! * A segment with a hole is closed, except during recovery.
 //! * State that was built around a hole is never saved, and is built again when the hole changes.
 //! * Compaction leaves a log with a hole alone.
@@ -17,8 +18,8 @@
 //! around it behaves as follows:
 //! * A producer may skip as many sequences as the hole can hide. A retry of a damaged batch is not recognized.
 //! * The idempotency keys of the hole are unknown.
-//! * An open transaction may begin in the hole, so the stable end stays before it. Committed reads and lookups from
-//!   there on fail. If the hole may hold a marker, they fail from the oldest transaction that is open before it.
+//! * An open transaction may begin in the hole, so the last stable offset stays before it. Committed reads and lookups
+//!   from there on fail. If the hole may hold a marker, they fail from the oldest transaction that is open before it.
 //! * A lookup by time fails if the record found directly follows the hole, or if only the hole can have that time. If
 //!   timestamps are out of order, it may miss an earlier match in the hole.
 //! * A search for delivery times across the hole fails, so that no queue skips a delayed record.
@@ -26,10 +27,10 @@
 //! Retention and truncation remove holes like records.
 
 mod loss;
-mod precedent;
 mod repair;
 mod resync;
 mod rewrite;
+mod source_decisions;
 mod unlisted;
 mod walk;
 
@@ -46,7 +47,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use strandline_record::{BatchHeader, Offset, TopicPartition};
 
-/// Holes of one segment. Beyond that the closest two become one, with the intact batches between them.
+/// Maximum number of holes in a segment. Beyond it the closest two are merged, with the intact batches between them.
 const HOLES_MAX: usize = 256;
 
 /// The place in a segment where one batch ends and the next begins.
@@ -75,6 +76,11 @@ impl Boundary {
         self.offset < later.offset && self.position < later.position
     }
 
+    /// Whether this boundary lies strictly between two others.
+    fn is_between(self, earlier: Boundary, later: Boundary) -> bool {
+        earlier.precedes(self) && self.precedes(later)
+    }
+
     /// Whether whole batches, or none, can lie between this boundary and `later`.
     fn leads_to(self, later: Boundary) -> bool {
         self == later || self.precedes(later)
@@ -94,7 +100,7 @@ pub(crate) struct Hole {
     pub number: u64,
     pub from: Boundary,
     pub to: Boundary,
-    /// `false`: the remains show that no transaction ended here.
+    /// `false`: the damaged bytes show that no transaction ended here.
     pub may_hold_marker: bool,
 }
 
@@ -112,6 +118,15 @@ impl Hole {
 
     fn bytes(&self) -> u64 {
         self.to.position - self.from.position
+    }
+
+    /// Whether this hole ends before `later` begins. Holes of one segment must have batches between them.
+    fn precedes(&self, later: &Hole) -> bool {
+        if self.number == later.number {
+            self.to.precedes(later.from)
+        } else {
+            self.to.offset <= later.from.offset
+        }
     }
 
     fn lies_in(&self, segment: &Segment) -> bool {
@@ -138,31 +153,41 @@ impl Damage {
         &self.holes[self.holes.partition_point(|hole| hole.to.offset <= offset)..]
     }
 
+    /// The holes of a segment.
     pub fn of(&self, segment: &Segment) -> &[Hole] {
         let later = self.after(segment.base);
         &later[..later.partition_point(|hole| hole.from.offset < segment.end)]
     }
 
-    /// Adds a hole, and joins it with those that it touches.
+    /// Adds a hole, and merges it with the holes that it touches.
     fn add(&mut self, mut new: Hole) {
-        self.holes.retain(|old| {
-            let is_apart = old.number != new.number || old.to.precedes(new.from) || new.to.precedes(old.from);
-            if !is_apart {
-                (new.from, new.to) = (new.from.min(old.from), new.to.max(old.to));
+        for old in std::mem::take(&mut self.holes) {
+            if old.number != new.number || old.precedes(&new) || new.precedes(&old) {
+                self.holes.push(old);
+            } else {
+                new.from = new.from.min(old.from);
+                new.to = new.to.max(old.to);
                 new.may_hold_marker |= old.may_hold_marker;
             }
-            is_apart
-        });
-        self.holes.insert(self.holes.partition_point(|hole| hole.from.offset < new.from.offset), new);
-        let first = self.holes.iter().take_while(|hole| hole.number != new.number).count();
-        let count = self.holes[first..].iter().take_while(|hole| hole.number == new.number).count();
-        let distance = |at: &usize| self.holes[*at].from.position.abs_diff(self.holes[at - 1].to.position);
-        if count > HOLES_MAX
-            && let Some(closest) = (first + 1..first + count).min_by_key(distance)
-        {
-            let to = self.holes.remove(closest).to;
-            self.holes[closest - 1] = Hole { to, may_hold_marker: true, ..self.holes[closest - 1] };
         }
+        let at = self.holes.partition_point(|hole| hole.from.offset < new.from.offset);
+        self.holes.insert(at, new);
+        self.limit_holes_of(new.number);
+    }
+
+    /// Merges the two closest holes of a segment that has more than [`HOLES_MAX`].
+    fn limit_holes_of(&mut self, number: u64) {
+        let holes = &mut self.holes;
+        let first = holes.iter().take_while(|hole| hole.number != number).count();
+        let count = holes[first..].iter().take_while(|hole| hole.number == number).count();
+        if count <= HOLES_MAX {
+            return;
+        }
+        let closest = (first + 1..first + count)
+            .min_by_key(|&at| holes[at].from.position.abs_diff(holes[at - 1].to.position))
+            .expect("the segment has several holes");
+        let to = holes.remove(closest).to;
+        holes[closest - 1] = Hole { to, may_hold_marker: true, ..holes[closest - 1] };
     }
 
     /// Records a batch that another replica may have compacted or given up.
@@ -174,25 +199,29 @@ impl Damage {
         }
     }
 
-    /// Adjusts to a truncation. A hole that is cut keeps its bytes, since the place of `end` in it is unknown.
+    /// Adjusts to a truncation. A hole that is cut keeps its bytes, since the position of `end` in it is unknown.
     pub fn cut(&mut self, end: Offset) {
         self.holes.retain(|hole| hole.from.offset < end);
         if let Some(last) = self.holes.last_mut() {
             last.to.offset = last.to.offset.min(end);
         }
-        (self.lost_to, self.purged_to) = (self.lost_to.min(end), self.purged_to.min(end));
+        self.lost_to = self.lost_to.min(end);
+        self.purged_to = self.purged_to.min(end);
     }
 
     /// Whether the holes are in order and lie in these segments.
     pub fn is_sound<'a>(&self, segments: impl Iterator<Item = &'a Segment>) -> bool {
-        let is_ordered = |pair: &[Hole]| match pair[0].number == pair[1].number {
-            true => pair[0].to.precedes(pair[1].from),
-            false => pair[0].to.offset <= pair[1].from.offset,
-        };
-        let within = |segment| self.of(segment).iter().filter(|hole| hole.lies_in(segment)).count();
-        self.holes.is_empty()
-            || self.holes.windows(2).all(is_ordered)
-                && segments.map(within).sum::<usize>() == self.holes.len()
+        if self.holes.is_empty() {
+            return true;
+        }
+        if !self.holes.windows(2).all(|pair| pair[0].precedes(&pair[1])) {
+            return false;
+        }
+        let mut in_segments = 0;
+        for segment in segments {
+            in_segments += self.of(segment).iter().filter(|hole| hole.lies_in(segment)).count();
+        }
+        in_segments == self.holes.len()
     }
 }
 
@@ -219,7 +248,7 @@ impl PartitionLog {
         self.lock().damaged_ranges()
     }
 
-    /// Whether the producers or the idempotency keys in memory were read around a damaged range. A repetition of its
+    /// Whether the producers or the idempotency keys in memory were read around a damaged range. A duplicate of its
     /// records is then not recognized. [`prepare_append`](Self::prepare_append) reads the producers.
     pub fn has_incomplete_state(&self) -> bool {
         let inner = self.lock();
@@ -254,11 +283,12 @@ impl Inner {
         self.add_hole(Hole { number, from, to, may_hold_marker: true });
     }
 
-    /// Returns whether the hole is new. A file that was removed from the log meanwhile proves nothing.
+    /// Returns whether the hole is new. A hole in a segment that the log has dropped meanwhile is ignored.
     fn add_hole(&mut self, hole: Hole) -> bool {
-        let Some(segment) = self.segment_of(hole.from.offset).filter(|it| hole.lies_in(it)) else {
+        let Some(segment) = self.segment_of(hole.from.offset) else { return false };
+        if !hole.lies_in(&segment) {
             return false;
-        };
+        }
         let is_new = !self.damage.of(&segment).iter().any(|old| old.from <= hole.from && hole.to <= old.to);
         if is_new {
             self.damage.add(hole);
@@ -268,14 +298,21 @@ impl Inner {
 
     /// Records the holes that walks over `view` have found. Returns whether one is new.
     pub fn note_findings(&mut self, shared: &Shared, tp: TopicPartition, view: &View) -> bool {
-        let mut found = view.take_found();
-        let is_same_log = self.truncations == view.truncations && self.health == Health::Good;
-        found.retain(|hole| is_same_log && self.add_hole(*hole));
-        let (Some(first), Some(last)) = (found.first(), found.last()) else { return false };
-        tracing::error!(log = %tp, from = %first.from.offset, to = %last.to.offset, places = found.len(),
+        let found = view.take_found();
+        if self.truncations != view.truncations || self.health != Health::Good {
+            return false;
+        }
+        let mut added = Vec::new();
+        for hole in found {
+            if self.add_hole(hole) {
+                added.push(hole);
+            }
+        }
+        let (Some(first), Some(last)) = (added.first(), added.last()) else { return false };
+        tracing::error!(log = %tp, from = %first.from.offset, to = %last.to.offset, places = added.len(),
             "records are damaged on this disk: they cannot be read here until they are repaired");
         self.close_if_damaged(shared, tp);
-        // Soon, while the tail cache may still have the batches.
+        // The holes are examined at once, while the tail cache may still have their batches.
         self.examine_at_ms = 0;
         shared.suspects.lock().insert(tp);
         shared.request_checkpoint();
@@ -291,23 +328,26 @@ impl Inner {
 
     /// Replaces a hole by the parts of it that are still damaged. Returns whether that is a change.
     pub fn narrow(&mut self, shared: &Shared, tp: TopicPartition, hole: Hole, left: Vec<Hole>) -> bool {
-        if matches!(left[..], [same] if same.offsets() == hole.offsets())
-            || !self.damage.holes.contains(&hole)
-        {
+        let is_unchanged = left.len() == 1 && left[0].offsets() == hole.offsets();
+        if is_unchanged || !self.damage.holes.contains(&hole) {
             return false;
         }
         self.damage.holes.retain(|known| *known != hole);
-        left.into_iter().for_each(|part| self.damage.add(part));
+        for part in left {
+            self.damage.add(part);
+        }
         shared.indexes.forget((tp, hole.number));
         self.forget_incomplete_state(shared, tp, hole.from.offset);
         shared.request_checkpoint();
         true
     }
 
-    /// Drops the state that was built around holes, after those from `from` on have shrunk or gone.
+    /// Drops the state that was built around holes, after holes at or above `from` have shrunk or were removed.
     pub fn forget_incomplete_state(&mut self, shared: &Shared, tp: TopicPartition, from: Offset) {
         self.repairs += 1;
-        self.loaded.take_if(|loaded| !loaded.skipped.is_empty());
+        if self.loaded.as_ref().is_some_and(|loaded| !loaded.skipped.is_empty()) {
+            self.loaded = None;
+        }
         for key in self.segments.iter().map(|segment| (tp, segment.number)) {
             if shared.aborted.get(key).is_some_and(|listed| !listed.skipped.is_empty()) {
                 shared.aborted.forget(key);

@@ -9,14 +9,14 @@
 //! ```
 //!
 //! In both cases a copy of the hole alone would revive `k`. It is safe if one of these holds:
-//! * The remains of the hole show that the source's batches are the lost ones.
+//! * The damaged bytes of the hole show that the source's batches are the lost ones.
 //! * Neither log has removed a tombstone or marker in or after the hole.
 //! * Each replica has compacted as far as the other has removed them, and the copy leaves no transaction without a marker.
 //!   A batch whose own marker is gone then has only superseded records, so any later marker of its producer will do.
 //!
 //! This log's removals do not matter if the source sends only markers and fillers.
 //!
-//! Otherwise the repair takes all segments up to the last such removal from that one source.
+//! Otherwise the repair copies a *prefix* of the log from that one source: all segments up to the last such removal.
 //!
 //! The batches are collected in a file, and their checksums, offsets and leader epochs are checked. Usually only the
 //! hole crosses the network, and each source may supply a part of it. A copy from the log start swaps all its segments
@@ -24,9 +24,9 @@
 //! their loss cannot be accepted.
 
 use super::loss::{filler_like, replaces_lost_records};
-use super::precedent::Precedents;
 use super::resync::{is_same_batch, read_remains};
 use super::rewrite::Rewrite;
+use super::source_decisions::SourceDecisions;
 use super::{Boundary, Hole, Piece, joined, lacks_records};
 use crate::disk::OpenMode;
 use crate::error::{ReadError, RepairError};
@@ -37,24 +37,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use strandline_record::{
-    BatchHeader, BatchIter, BatchLimits, Marker, Offset, ProducerId, TransactionOutcome, validate_batch,
+    BatchError, BatchHeader, BatchIter, BatchLimits, Marker, Offset, ProducerId, TransactionOutcome,
+    validate_batch,
 };
 
-/// Separate runs of batches that one repair takes for the holes of a segment.
+/// Maximum number of separate runs of batches that one repair accepts for the holes of a segment.
 const RUNS_MAX: usize = 4096;
-/// Bytes that are taken from the tail cache at once.
+/// Bytes that are read from the tail cache at once.
 const CACHED_BYTES: usize = 1 << 20;
 
 /// A summary of the batches that the source has sent for one hole.
 #[derive(Debug, Default)]
 struct Received {
-    /// One may differ from the lost one.
+    /// Some batch may differ from the lost batch.
     is_unproven: bool,
-    /// One is neither a marker nor a filler.
+    /// Some batch is neither a marker nor a filler.
     has_data: bool,
-    /// One is a filler, perhaps in the place of a marker.
+    /// Some batch is a filler, perhaps in the place of a marker.
     has_filler: bool,
-    /// For each transactional producer, whether its last one is a marker.
+    /// For each transactional producer, whether its last batch is a marker.
     has_ended: BTreeMap<ProducerId, bool>,
 }
 
@@ -67,17 +68,18 @@ pub struct RangeRepair {
     next: Offset,
     /// End of the damaged segment.
     end: Offset,
+    /// See [`PartitionLog::begin_repair`].
     takes_loss: bool,
     /// Offsets that the source has given up.
     lost: Vec<Range<Offset>>,
-    precedents: Precedents,
+    decisions: SourceDecisions,
     pub(super) is_compacted: bool,
     compacted_to: Offset,
-    /// The lowest that the source has reported.
+    /// The lowest [`PartitionLog::compacted_to`] that the source has reported.
     source_compacted_to: Option<Offset>,
     /// By the first offsets of the holes.
     received: BTreeMap<Offset, Received>,
-    /// Set while the source replaces whole segments: the safe patches of the holes, in case it cannot.
+    /// Set while a prefix is copied: the safe patches of the holes, in case the source cannot send the whole prefix.
     fallback: Option<Rewrite>,
 }
 
@@ -93,8 +95,9 @@ impl PartitionLog {
     ) -> Result<Option<RangeRepair>, RepairError> {
         let inner = self.lock_for_repair()?;
         let next = from.max(inner.start);
-        let hole = inner.damage.after(next).first();
-        Ok(hole.and_then(|hole| inner.segment_of(hole.from.offset)).map(|segment| RangeRepair {
+        let Some(hole) = inner.damage.after(next).first() else { return Ok(None) };
+        let Some(segment) = inner.segment_of(hole.from.offset) else { return Ok(None) };
+        Ok(Some(RangeRepair {
             rewrite: Rewrite::new(self, inner.view(self.topic_partition()), vec![segment]),
             next,
             end: segment.end,
@@ -102,7 +105,7 @@ impl PartitionLog {
             lost: Vec::new(),
             is_compacted: inner.may_be_compacted(),
             compacted_to: inner.compacted_to,
-            precedents: Precedents::default(),
+            decisions: SourceDecisions::default(),
             source_compacted_to: None,
             received: BTreeMap::new(),
             fallback: None,
@@ -114,9 +117,12 @@ impl PartitionLog {
     pub fn read_for_repair(self: &Arc<Self>, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
         let inner = self.lock();
         let tp = self.topic_partition();
-        let Some(mark) = inner.damaged.filter(|_| inner.health == Health::Good) else {
-            drop(inner);
-            return Ok(self.read(from, max_bytes, true, Offset(i64::MAX))?.bytes);
+        let mark = match inner.damaged {
+            Some(mark) if inner.health == Health::Good => mark,
+            _ => {
+                drop(inner);
+                return Ok(self.read(from, max_bytes, true, Offset(i64::MAX))?.bytes);
+            }
         };
         let view = inner.view(tp);
         drop(inner);
@@ -141,20 +147,24 @@ impl PartitionLog {
         let mut inner = self.lock();
         inner.note_findings(&self.shared, tp, &view);
         if bytes.is_empty() {
-            walked.map_err(|fault| self.read_error(&mut inner, fault))?;
+            if let Err(fault) = walked {
+                return Err(self.read_error(&mut inner, fault));
+            }
             inner.check_intact(from)?;
         }
         Ok(bytes.into())
     }
 
-    /// Repairs the segment that holds `offset` from the file that has its name now. Somebody may have put a good copy in
-    /// the place of the file that the store has open.
+    /// Repairs the segment that holds `offset` from the file that has its name now. An operator may have put a good
+    /// copy in the place of the file that the store has open.
     pub(crate) fn repair_from_named_file(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
         let shared = &self.shared;
         let tp = self.topic_partition();
         let inner = self.lock_for_repair()?;
-        let damaged = inner.segment_of(offset).filter(|segment| !inner.damage.of(segment).is_empty());
-        let Some(segment) = damaged else { return Ok(()) };
+        let Some(segment) = inner.segment_of(offset) else { return Ok(()) };
+        if inner.damage.of(&segment).is_empty() {
+            return Ok(());
+        }
         let view = inner.view(tp);
         let mut rewrite = Rewrite::new(self, inner.view(tp), vec![segment]);
         drop(inner);
@@ -168,20 +178,26 @@ impl PartitionLog {
                 Ok(ControlFlow::Continue(()))
             })?;
         }
-        if rewrite.patches.is_empty() { Ok(()) } else { rewrite.install(false).map(drop) }
+        if !rewrite.patches.is_empty() {
+            rewrite.install(false)?;
+        }
+        Ok(())
     }
 
     /// Repairs a hole whose batches the tail cache still has.
-    pub(crate) fn repair_from_cache(self: &Arc<Self>, hole: &Hole) -> Result<u64, RepairError> {
-        let cached = |from| self.read_cached(from, CACHED_BYTES, true, Offset(i64::MAX)).ok().flatten();
-        let Some(first) = self.lock().cache.start().filter(|first| *first < hole.to.offset) else {
-            return Ok(0);
-        };
-        let Some(mut repair) = self.begin_repair(hole.from.offset.max(first), false)? else { return Ok(0) };
-        while let Some(read) = repair.wanted().and_then(|wanted| cached(wanted.start)) {
+    pub(crate) fn repair_from_cache(self: &Arc<Self>, hole: &Hole) -> Result<(), RepairError> {
+        let Some(first) = self.lock().cache.start() else { return Ok(()) };
+        if first >= hole.to.offset {
+            return Ok(());
+        }
+        let Some(mut repair) = self.begin_repair(hole.from.offset.max(first), false)? else { return Ok(()) };
+        while let Some(wanted) = repair.wanted()
+            && let Ok(Some(read)) = self.read_cached(wanted.start, CACHED_BYTES, true, Offset(i64::MAX))
+        {
             repair.push(&read.bytes, Offset::ZERO)?;
         }
-        repair.finish()
+        repair.finish()?;
+        Ok(())
     }
 }
 
@@ -189,7 +205,7 @@ impl RangeRepair {
     /// The offsets that are needed next; `None` when it is time to [`finish`](Self::finish). In a compacted log they may go
     /// back to the log start once. After a loss they go back to single batches of open transactions.
     pub fn wanted(&self) -> Option<Range<Offset>> {
-        match self.precedents.wanted() {
+        match self.decisions.wanted() {
             Some(offset) => Some(offset..offset.plus(1)),
             None => self.next_hole().map(|hole| hole.from.offset.max(self.next)..hole.to.offset),
         }
@@ -200,22 +216,24 @@ impl RangeRepair {
         self.end
     }
 
-    fn takes_prefix(&self) -> bool {
+    fn copies_prefix(&self) -> bool {
         self.fallback.is_some()
     }
 
+    /// The next hole for which batches are wanted.
     fn next_hole(&self) -> Option<Hole> {
         let Rewrite { view, segments, patches, .. } = &self.rewrite;
-        let has_room = self.takes_prefix() || patches.len() + self.lost.len() < RUNS_MAX;
+        let has_room = self.copies_prefix() || patches.len() + self.lost.len() < RUNS_MAX;
         let end = segments.last()?.end;
-        view.damage.after(self.next).first().copied().filter(|hole| has_room && hole.from.offset < end)
+        let hole = *view.damage.after(self.next).first()?;
+        if has_room && hole.from.offset < end { Some(hole) } else { None }
     }
 
     /// Notes that the source lacks the wanted offsets below `offset`. May read the log.
     pub fn skip_to(&mut self, offset: Offset) {
-        if self.precedents.wanted().is_some() {
-            self.precedents.skip_to(offset);
-        } else if self.takes_prefix() && offset > self.next {
+        if self.decisions.wanted().is_some() {
+            self.decisions.skip_to(offset);
+        } else if self.copies_prefix() && offset > self.next {
             self.rewrite.patches.clear();
             self.next = Offset(i64::MAX);
         } else {
@@ -230,31 +248,30 @@ impl RangeRepair {
         self.source_compacted_to = Some(self.source_compacted_to.map_or(offset, |known| known.min(offset)));
     }
 
-    /// Takes whole batches of the source, of which one holds the first wanted offset. Those that are not wanted are ignored.
+    /// Adds whole batches of the source, of which one holds the first wanted offset. Unwanted batches are ignored.
     /// `purged_to` is the source's [`PartitionLog::purged_to`].
     ///
     /// # Errors
-    /// [`RepairError::Rejected`] if they are not intact, or not this log's. Earlier batches still count.
+    /// [`RepairError::Rejected`] if they are not intact, or not this log's. Earlier batches are kept.
     pub fn push(&mut self, batches: &[u8], purged_to: Offset) -> Result<(), RepairError> {
         let Some(wanted) = self.wanted() else { return Ok(()) };
-        let corrupt = |error: strandline_record::BatchError| RepairError::Rejected(error.to_string());
-        let is_precedent = self.precedents.wanted().is_some();
+        let asks_for_decisions = self.decisions.wanted().is_some();
         for batch in BatchIter::new(batches) {
             let (header, batch) = batch.map_err(corrupt)?;
-            if is_precedent {
+            if asks_for_decisions {
                 validate_batch(batch, BatchLimits::log(usize::MAX)).map_err(corrupt)?;
-                self.precedents.take(&header);
+                self.decisions.add_batch(&header);
                 continue;
             }
             // A filler may cover several holes.
-            while let Some(hole) =
-                self.next_hole().filter(|it| it.from.offset.max(self.next) < header.next_offset())
+            while let Some(hole) = self.next_hole()
+                && hole.from.offset.max(self.next) < header.next_offset()
             {
                 validate_batch(batch, BatchLimits::log(usize::MAX)).map_err(corrupt)?;
                 if lacks_records(&header) && !replaces_lost_records(&header) {
                     self.rewrite.purged_to = self.rewrite.purged_to.max(purged_to.min(header.next_offset()));
                 }
-                self.take(&hole, &header, batch)?;
+                self.add_batch(&hole, &header, batch)?;
             }
         }
         if self.wanted().as_ref() == Some(&wanted) {
@@ -267,37 +284,48 @@ impl RangeRepair {
     /// Lowers this log's `purged_to` to where the source has compacted, if no record is missing between the two. After an
     /// upgrade the bound is the log end, and damaged replicas would each wait for the whole log of another.
     fn lower_purged_to(&mut self) {
-        let Rewrite { log, view, purged_to, .. } = &self.rewrite;
-        let from = self.cleaned_to().1;
-        let to = view.damage.purged_to;
-        let is_filled = |hole: &Hole| {
-            hole.from.offset >= from.max(*purged_to)
-                && matches!(self.rewrite.patches_of(hole), [run] if hole.offsets() == (run.from.offset..run.to.offset))
-        };
-        if from >= to || view.damage.after(from).iter().any(|hole| hole.from.offset < to && !is_filled(hole))
-        {
-            return;
-        }
-        let has_all_records =
-            view.segments.iter().filter(|it| it.end > from && it.base < to).all(|segment| {
-                let walk = view.walk(&log.shared, *segment);
-                let mut is_whole = true;
-                let walked = walk.run(walk.before(from), |piece| {
-                    let (end, is_complete) = match piece {
-                        Piece::Batch(header, _) => (header.next_offset(), !lacks_records(header)),
-                        Piece::Hole(hole) => (hole.to.offset, is_filled(&hole)),
-                    };
-                    is_whole = is_complete || end <= from;
-                    if is_whole && end < to { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                });
-                walked.is_ok() && is_whole
-            });
-        if has_all_records {
+        let from = self.source_cleaned_to();
+        let to = self.rewrite.view.damage.purged_to;
+        if from < to && self.has_all_records(from, to) {
             self.rewrite.view.damage.purged_to = from;
         }
     }
 
-    fn take(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+    /// Whether each offset from `from` up to `to` has its record, in the log or in a patch.
+    fn has_all_records(&self, from: Offset, to: Offset) -> bool {
+        let Rewrite { log, view, .. } = &self.rewrite;
+        if view.damage.after(from).iter().any(|hole| hole.from.offset < to && !self.is_filled(hole, from)) {
+            return false;
+        }
+        for segment in view.segments.iter().filter(|it| it.end > from && it.base < to) {
+            let walk = view.walk(&log.shared, *segment);
+            let mut is_whole = true;
+            let walked = walk.run(walk.before(from), |piece| {
+                let (end, is_complete) = match piece {
+                    Piece::Batch(header, _) => (header.next_offset(), !lacks_records(header)),
+                    Piece::Hole(hole) => (hole.to.offset, self.is_filled(&hole, from)),
+                };
+                is_whole = is_complete || end <= from;
+                if is_whole && end < to { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            if walked.is_err() || !is_whole {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether one patch covers a hole that begins at or above `from`, and above all tombstones that the source has
+    /// removed.
+    fn is_filled(&self, hole: &Hole, from: Offset) -> bool {
+        let [patch] = self.rewrite.patches_of(hole) else { return false };
+        hole.from.offset >= from.max(self.rewrite.purged_to)
+            && hole.offsets() == (patch.from.offset..patch.to.offset)
+    }
+
+    /// Checks that a batch continues the patches of a hole, with this log's leader epoch. Returns its offsets in the
+    /// hole; only a filler may have others.
+    fn check_fit(&self, hole: &Hole, header: &BatchHeader) -> Result<Range<Offset>, RepairError> {
         let base = header.base_offset();
         let end = header.next_offset();
         let wanted = hole.from.offset.max(self.next);
@@ -316,27 +344,37 @@ impl RangeRepair {
             let reason = format!("the batch at offset {base} has leader epoch {epoch}, unlike this log");
             return Err(RepairError::Rejected(reason));
         }
+        Ok(part)
+    }
+
+    /// Adds an intact batch that ends after the first wanted offset of `hole`.
+    fn add_batch(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+        let part = self.check_fit(hole, header)?;
+        assert!(self.next < part.end, "each batch advances the repair");
+        let wanted = hole.from.offset.max(self.next);
+        let view = &self.rewrite.view;
         let is_loss = replaces_lost_records(header);
         // A prefix includes the losses that this log has accepted before.
-        let is_new_loss = is_loss && !(self.takes_prefix() && part.end <= view.damage.lost_to);
+        let is_new_loss = is_loss && !(self.copies_prefix() && part.end <= view.damage.lost_to);
         if is_new_loss && !self.takes_loss {
-            self.next = if self.takes_prefix() { Offset(i64::MAX) } else { part.end };
+            self.next = if self.copies_prefix() { Offset(i64::MAX) } else { part.end };
             return Ok(());
         }
-        if is_new_loss && header.is_filler() && !self.takes_prefix() && view.transactions.begin_below(wanted)
+        if is_new_loss && header.is_filler() && !self.copies_prefix() && view.transactions.begin_below(wanted)
         {
             let before = self.rewrite.state_before(self.rewrite.segments[0], hole)?;
-            self.precedents.ask_about(&before.producers, view.start);
+            self.decisions.ask_about(&before.producers, view.start);
         }
         if is_new_loss {
             // This log's index may know another outcome.
             self.rewrite.changes_history |=
                 Marker::from_batch(batch).is_some_and(|marker| marker.outcome == TransactionOutcome::Aborted);
-            self.lost = joined(self.lost.drain(..).chain(Some(wanted..part.end)));
+            self.lost.push(wanted..part.end);
+            self.lost = joined(self.lost.drain(..));
         }
         if !header.is_filler() {
             self.patch(hole, header, batch)?;
-        } else if !is_loss || self.takes_prefix() {
+        } else if !is_loss || self.copies_prefix() {
             self.patch(hole, header, &filler_like(header, part.clone()))?;
         }
         self.next = part.end;
@@ -344,14 +382,17 @@ impl RangeRepair {
     }
 
     fn patch(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
-        if !self.takes_prefix() {
+        if !self.copies_prefix() {
             let mut received = self.received.remove(&hole.from.offset).unwrap_or_default();
             let may_differ = self.is_compacted || self.rewrite.purged_to > Offset::ZERO;
-            received.is_unproven =
-                received.is_unproven || may_differ && !self.is_lost_batch(hole, header, batch);
+            if may_differ && !received.is_unproven {
+                received.is_unproven = !self.is_lost_batch(hole, header, batch);
+            }
             received.has_data |= !header.is_filler() && !header.is_control();
             received.has_filler |= header.is_filler();
-            if let Some(stamp) = header.producer().filter(|_| header.is_transactional()) {
+            if header.is_transactional()
+                && let Some(stamp) = header.producer()
+            {
                 received.has_ended.insert(stamp.id, header.is_control());
             }
             self.received.insert(hole.from.offset, received);
@@ -371,9 +412,9 @@ impl RangeRepair {
             [run] if run.to.offset == header.base_offset() => hole.from.position + run.bytes(),
             _ => return false,
         };
-        let file = open_segment(&log.shared, view.tp, &segments[0]);
-        let remains = file.and_then(|file| read_remains(&*file, position, batch.len() as u64));
-        remains.is_ok_and(|remains| is_same_batch(&remains, batch))
+        let Ok(file) = open_segment(&log.shared, view.tp, &segments[0]) else { return false };
+        let Ok(remains) = read_remains(&*file, position, batch.len() as u64) else { return false };
+        is_same_batch(&remains, batch)
     }
 
     /// The holes whose patches may not be the lost batches, because compaction has changed either.
@@ -385,9 +426,9 @@ impl RangeRepair {
         })
     }
 
-    /// The offsets up to which this log and the source have no record that is aborted, or that a tombstone deletes.
-    fn cleaned_to(&self) -> (Offset, Offset) {
-        (self.compacted_to, self.source_compacted_to.unwrap_or_default())
+    /// The offset up to which the source has no record that is aborted, or that a tombstone deletes.
+    fn source_cleaned_to(&self) -> Offset {
+        self.source_compacted_to.unwrap_or_default()
     }
 
     /// Whether the patches of a differing hole revive no record, and leave no transaction open for ever.
@@ -395,24 +436,23 @@ impl RangeRepair {
         let Rewrite { view, purged_to, segments, .. } = &self.rewrite;
         let received = &self.received[&hole.from.offset];
         let from = hole.from.offset.max(view.start);
-        let (cleaned_here, cleaned_there) = self.cleaned_to();
         let purged_here = if received.has_data { view.damage.purged_to } else { Offset::ZERO };
-        let purged_there = hole.to.offset.min(*purged_to);
-        if purged_here > from.max(cleaned_there) || purged_there > from.max(cleaned_here) {
+        let purged_at_source = hole.to.offset.min(*purged_to);
+        if purged_here > from.max(self.source_cleaned_to()) || purged_at_source > from.max(self.compacted_to)
+        {
             return false;
         }
         let mut open = BTreeSet::new();
         if purged_here > from {
             open.extend(received.has_ended.keys().copied());
         }
-        if purged_there > from && received.has_filler && view.transactions.begin_below(purged_there) {
+        if purged_at_source > from && received.has_filler && view.transactions.begin_below(purged_at_source) {
             let is_unbroken = matches!(self.rewrite.patches_of(hole), [run] if run.from.offset <= from);
-            match self.rewrite.state_before(segments[0], hole) {
-                Ok(before) if is_unbroken && before.skipped.is_empty() => {
-                    open.extend(before.producers.transactions.open().map(|(_, producer)| producer));
-                }
-                _ => return false,
+            let Ok(before) = self.rewrite.state_before(segments[0], hole) else { return false };
+            if !is_unbroken || !before.skipped.is_empty() {
+                return false;
             }
+            open.extend(before.producers.transactions.open().map(|(_, producer)| producer));
         }
         open.retain(|producer| received.has_ended.get(producer) != Some(&true));
         self.has_markers_after(hole, open)
@@ -420,20 +460,25 @@ impl RangeRepair {
 
     /// Whether each of these producers has an intact marker after a hole.
     fn has_markers_after(&self, hole: &Hole, mut producers: BTreeSet<ProducerId>) -> bool {
+        if producers.is_empty() {
+            return true;
+        }
         let Rewrite { log, view, .. } = &self.rewrite;
-        producers.is_empty()
-            || view.segments.iter().filter(|it| it.end > hole.to.offset).any(|segment| {
-                let from = if segment.number == hole.number { hole.to } else { Boundary::start_of(segment) };
-                let walked = view.walk(&log.shared, *segment).run(from, |piece| {
-                    if let Piece::Batch(_, batch) = piece
-                        && let Some(marker) = Marker::from_batch(batch)
-                    {
-                        producers.remove(&marker.producer);
-                    }
-                    if producers.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-                });
-                walked.is_ok() && producers.is_empty()
-            })
+        for segment in view.segments.iter().filter(|it| it.end > hole.to.offset) {
+            let from = if segment.number == hole.number { hole.to } else { Boundary::start_of(segment) };
+            let walked = view.walk(&log.shared, *segment).run(from, |piece| {
+                if let Piece::Batch(_, batch) = piece
+                    && let Some(marker) = Marker::from_batch(batch)
+                {
+                    producers.remove(&marker.producer);
+                }
+                if producers.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            if walked.is_ok() && producers.is_empty() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Drops the patches that could revive a record. Returns whether there were any.
@@ -441,16 +486,23 @@ impl RangeRepair {
         if self.differing_holes().next().is_some() {
             self.lower_purged_to();
         }
-        let holes = self.differing_holes().filter(|hole| !self.is_safe(hole));
-        let holes: Vec<_> = holes.map(Hole::offsets).collect();
+        let mut holes = Vec::new();
+        for hole in self.differing_holes() {
+            if !self.is_safe(hole) {
+                holes.push(hole.offsets());
+            }
+        }
         self.rewrite.patches.retain(|patch| !holes.iter().any(|hole| hole.contains(&patch.from.offset)));
         !holes.is_empty()
     }
 
     /// Starts again at the log start, if the batches for a hole cannot be used alone.
     fn widen_if_needed(&mut self) {
-        let is_decided = self.takes_prefix() || self.wanted().is_some();
-        if is_decided || !self.drop_unsafe_patches() {
+        if self.copies_prefix() || self.wanted().is_some() {
+            return;
+        }
+        let had_unsafe_patches = self.drop_unsafe_patches();
+        if !had_unsafe_patches {
             return;
         }
         let log = self.rewrite.log.clone();
@@ -464,41 +516,61 @@ impl RangeRepair {
         let segments: Vec<_> = view.segments.iter().take_while(|it| it.base < end).copied().collect();
         view.damage.holes = segments.iter().map(Hole::covering).collect();
         self.next = view.start;
-        self.fallback = Some(std::mem::replace(&mut self.rewrite, Rewrite::new(&log, view, segments)));
+        let prefix = Rewrite::new(&log, view, segments);
+        self.fallback = Some(std::mem::replace(&mut self.rewrite, prefix));
         self.lost.clear();
     }
 
     /// Puts the received batches into the log, and returns the number of offsets that are no longer damaged. Copies the intact
     /// batches of the segment, so it takes time. It requests a checkpoint, which lists the new segment.
     pub fn finish(mut self) -> Result<u64, RepairError> {
-        if self.precedents.wanted().is_some() {
+        if self.decisions.wanted().is_some() {
             return Ok(0);
         }
         let received_to = self.rewrite.patches.last().map(|last| last.to.offset);
         let is_short = received_to != self.rewrite.segments.last().map(|last| last.end);
-        if let Some(fallback) = self.fallback.take_if(|_| is_short) {
+        if is_short && let Some(fallback) = self.fallback.take() {
             tracing::warn!(log = %fallback.view.tp, "the source has compacted damaged records differently, and cannot send its log from the start");
-            (self.rewrite, self.lost) = (fallback, Vec::new());
+            self.rewrite = fallback;
+            self.lost.clear();
         }
-        if !self.takes_prefix() {
+        if !self.copies_prefix() {
             self.drop_unsafe_patches();
         }
         let log = self.rewrite.log.clone();
         let before = log.damaged_ranges();
         if !self.rewrite.patches.is_empty() {
-            let differs = self.takes_prefix() || self.differing_holes().next().is_some();
+            let differs = self.copies_prefix() || self.differing_holes().next().is_some();
             self.rewrite.changes_history |= differs;
-            self.rewrite.compacted_to = self.cleaned_to().1;
+            self.rewrite.compacted_to = self.source_cleaned_to();
             self.rewrite.install(!self.lost.is_empty())?;
         }
-        for lost in self.lost.iter().filter(|_| !self.takes_prefix()) {
-            log.accept_loss_like(lost.clone(), &self.precedents)?;
+        if !self.copies_prefix() {
+            for lost in &self.lost {
+                log.accept_loss_like(lost.clone(), &self.decisions)?;
+            }
         }
-        let after = log.damaged_ranges();
-        let common = |a: &Range<Offset>, b: &Range<Offset>| {
-            (a.end.min(b.end).get() - a.start.max(b.start).get()).max(0)
-        };
-        let mended = |old| common(old, old) - after.iter().map(|left| common(old, left)).sum::<i64>();
-        Ok(before.iter().map(mended).sum::<i64>().unsigned_abs())
+        Ok(count_repaired(&before, &log.damaged_ranges()))
     }
+}
+
+fn corrupt(error: BatchError) -> RepairError {
+    RepairError::Rejected(error.to_string())
+}
+
+/// Counts the offsets that are in the damaged ranges `before` a repair, and not in those `after` it.
+fn count_repaired(before: &[Range<Offset>], after: &[Range<Offset>]) -> u64 {
+    let mut count: i64 = 0;
+    for old in before {
+        count += old.end.get() - old.start.get();
+        for left in after {
+            count -= overlap(old, left);
+        }
+    }
+    count.unsigned_abs()
+}
+
+/// The number of offsets that are in both ranges.
+fn overlap(a: &Range<Offset>, b: &Range<Offset>) -> i64 {
+    (a.end.min(b.end).get() - a.start.max(b.start).get()).max(0)
 }

@@ -19,7 +19,7 @@ use super::{Boundary, Hole, View};
 use crate::disk::{BLOCK, DiskFile, is_device_error};
 use crate::segment::Scanner;
 use std::io;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use strandline_record::{BatchHeader, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC, Offset, crc32c};
 
 /// Positions of fields in the header of a batch.
@@ -31,11 +31,12 @@ const DELTA_AT: usize = 23;
 
 /// Bounds for the size of the largest batch. `max.message.bytes` may have been higher once, and a batch is read into memory.
 const BATCH_BYTES: RangeInclusive<u64> = (1 << 20) + 12..=128 << 20;
-/// Sizes of a marker, before and after compaction has dated it.
+/// Sizes of a marker, without and with a delete horizon.
 const MARKER_BYTES: RangeInclusive<u64> = 78..=96;
-/// Places that look like a boundary and are checked, for each kind of evidence.
+/// Maximum number of candidate boundaries that are checked, for each kind of evidence.
 const CANDIDATES_MAX: usize = 64;
-/// Wrong base offsets in a row that are passed. Each is one more guess for a batch inside a record.
+/// Maximum number of consecutive wrong base offsets that are skipped. Each is one more guess for a batch inside a
+/// record.
 const WRONG_BASES_MAX: usize = 2;
 /// Bytes that are searched at once.
 const SEARCH_BYTES: u64 = 256 << 10;
@@ -62,10 +63,22 @@ pub(super) fn read_remains(file: &dyn DiskFile, position: u64, len: u64) -> io::
     Ok(bytes)
 }
 
-/// Whether `remains`, of the same size, were `batch`: the fields up to the checksum agree, or all bytes after it.
+/// Whether the damaged bytes `remains` were once `batch`, which has the same size: the fields up to the checksum agree,
+/// or all bytes after it.
 pub(super) fn is_same_batch(remains: &[u8], batch: &[u8]) -> bool {
-    let agree = |part: Range<usize>| remains[part.clone()] == batch[part];
-    agree(0..CHECKED_FROM) || agree(CHECKED_FROM..batch.len())
+    remains[..CHECKED_FROM] == batch[..CHECKED_FROM] || remains[CHECKED_FROM..] == batch[CHECKED_FROM..]
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+/// Whether a damaged header is that of a batch with one record, and so not of a marker. Several fields must agree, since
+/// any of them may be the damaged one.
+fn is_single_record(bytes: &[u8]) -> bool {
+    let Ok(header) = BatchHeader::parse(bytes) else { return false };
+    let is_stamped_as_marker = header.producer().is_some_and(|stamp| stamp.base_sequence < 0);
+    !header.is_control() && header.count() == 1 && !is_stamped_as_marker && header.max_timestamp() > 0
 }
 
 /// The end of a hole, as its headers prove it.
@@ -96,12 +109,7 @@ impl Search<'_> {
         };
         let has_marker_size = to.offset == hole.from.offset.plus(1)
             && MARKER_BYTES.contains(&(to.position - hole.from.position));
-        // Several fields must agree, since any of them may be the damaged one.
-        let has_records = BatchHeader::parse(&bytes).is_ok_and(|header| {
-            let is_stamped_as_marker = header.producer().is_some_and(|stamp| stamp.base_sequence < 0);
-            !header.is_control() && header.count() == 1 && !is_stamped_as_marker && header.max_timestamp() > 0
-        });
-        Ok(Hole { to, may_hold_marker: has_marker_size && !has_records, ..hole })
+        Ok(Hole { to, may_hold_marker: has_marker_size && !is_single_record(&bytes), ..hole })
     }
 
     fn batch_bytes_max(&self) -> u64 {
@@ -110,27 +118,36 @@ impl Search<'_> {
 
     /// Returns the end of the damage at the start of `bytes`, if the headers prove it.
     fn end_by_headers(&self, bytes: &mut [u8]) -> Option<End> {
-        let field = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-        let length = field(LENGTH_AT)?;
-        let crc = field(CRC_AT)?;
-        let delta = field(DELTA_AT)?;
+        let length = u32_at(bytes, LENGTH_AT)?;
+        let crc = u32_at(bytes, CRC_AT)?;
+        let delta = u32_at(bytes, DELTA_AT)?;
         let base = self.hole.from.offset.get();
         let next = Offset(base.checked_add(i64::from(delta) + 1)?);
-        let ends = (HEADER_BYTES..=bytes.len()).filter_map(|size| Some((size, self.boundary(bytes, size)?)));
-        let ends: Vec<_> = ends.filter(|(_, end)| end.offset == next).take(CANDIDATES_MAX).collect();
-        // The last match, because a producer can give a prefix of its batch the checksum of the whole.
-        let matching = ends.iter().rfind(|(size, _)| crc32c(&bytes[CHECKED_FROM..*size]) == crc);
-        if ends.len() == CANDIDATES_MAX {
-            return None;
-        } else if let Some((_, end)) = matching {
-            return Some(End::OneBatch(*end));
+        let mut candidates = Vec::new();
+        for size in HEADER_BYTES..=bytes.len() {
+            if let Some(end) = self.boundary(bytes, size)
+                && end.offset == next
+            {
+                candidates.push((size, end));
+            }
+            if candidates.len() == CANDIDATES_MAX {
+                return None;
+            }
+        }
+        // The last match counts, because a producer can give a prefix of its batch the checksum of the whole.
+        for (size, end) in candidates.into_iter().rev() {
+            if crc32c(&bytes[CHECKED_FROM..size]) == crc {
+                return Some(End::OneBatch(end));
+            }
         }
         let size = LENGTH_PREFIX_BYTES + length as usize;
         if size < HEADER_BYTES || bytes[MAGIC_AT] != MAGIC as u8 {
             return None;
         }
-        let one = self.end_by_length(bytes, size, next, crc).map(End::OneBatch);
-        one.or_else(|| self.end_of_wrong_base_offsets(bytes, size, next).map(End::SeveralBatches))
+        if let Some(end) = self.end_by_length(bytes, size, next, crc) {
+            return Some(End::OneBatch(end));
+        }
+        self.end_of_wrong_base_offsets(bytes, size, next).map(End::SeveralBatches)
     }
 
     /// Returns the boundary after `size` bytes, if it has the offset `next` or the checksum confirms another one.
@@ -141,7 +158,7 @@ impl Search<'_> {
         }
         let delta = i32::try_from(end.offset.get() - self.hole.from.offset.get() - 1).ok()?;
         bytes[DELTA_AT..DELTA_AT + 4].copy_from_slice(&delta.to_be_bytes());
-        (crc32c(bytes.get(CHECKED_FROM..size)?) == crc).then_some(end)
+        if crc32c(bytes.get(CHECKED_FROM..size)?) == crc { Some(end) } else { None }
     }
 
     /// Follows the headers from position `at`, where offset `next` should begin, to the first base offset that agrees.
@@ -154,8 +171,11 @@ impl Search<'_> {
             if crc32c(&batch[CHECKED_FROM..]).to_be_bytes() != batch[CRC_AT..CHECKED_FROM] {
                 return None;
             }
-            (at, next) = (at + batch.len(), header.next_offset());
-            if let Some(end) = self.boundary(bytes, at).filter(|end| end.offset == next) {
+            at += batch.len();
+            next = header.next_offset();
+            if let Some(end) = self.boundary(bytes, at)
+                && end.offset == next
+            {
                 return Some(end);
             }
         }
@@ -170,7 +190,21 @@ impl Search<'_> {
             return Some(to);
         }
         let offset = Offset(i64::from_be_bytes(*bytes.get(size..)?.first_chunk()?));
-        Some(Boundary { offset, position }).filter(|found| from.precedes(*found) && found.precedes(to))
+        let found = Boundary { offset, position };
+        if found.is_between(from, to) { Some(found) } else { None }
+    }
+
+    /// Returns the first place in `bytes`, which were read at `start`, that looks like the header of a batch in the
+    /// hole.
+    fn first_candidate(&self, bytes: &[u8], start: u64) -> Option<Boundary> {
+        for (position, window) in (start..).zip(bytes.windows(HEADER_BYTES)) {
+            let Ok(header) = BatchHeader::parse(window) else { continue };
+            let found = Boundary { offset: header.base_offset(), position };
+            if self.view.has_epoch_of(&header) && found.is_between(self.hole.from, self.hole.to) {
+                return Some(found);
+            }
+        }
+        None
     }
 
     /// Returns the end of the first run of intact batches that is too long for a record.
@@ -181,13 +215,7 @@ impl Search<'_> {
         let mut candidates = 0;
         while position < last && candidates < CANDIDATES_MAX {
             let bytes = read_remains(self.file, position, SEARCH_BYTES + HEADER_BYTES as u64)?;
-            let found = (position..).zip(bytes.windows(HEADER_BYTES)).find_map(|(position, bytes)| {
-                let header =
-                    BatchHeader::parse(bytes).ok().filter(|header| self.view.has_epoch_of(header))?;
-                Some(Boundary { offset: header.base_offset(), position })
-                    .filter(|found| from.precedes(*found) && found.precedes(to))
-            });
-            let Some(first) = found else {
+            let Some(first) = self.first_candidate(&bytes, position) else {
                 position += SEARCH_BYTES;
                 continue;
             };
@@ -201,7 +229,8 @@ impl Search<'_> {
                     return Ok(Some(at));
                 }
             }
-            (position, candidates) = (at.position + 1, candidates + 1);
+            position = at.position + 1;
+            candidates += 1;
         }
         Ok(None)
     }

@@ -1,8 +1,8 @@
 //! Replaces segments by new files with their intact batches, and with other batches in the place of holes.
 //!
-//! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and counts from
-//! the next checkpoint on, which also covers every journal entry that names the old file. A crash before that finds the old
-//! segment, and [repairs it from the new file](super::unlisted).
+//! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and is
+//! durable with the next checkpoint, which also covers every journal entry that names the old file. A crash before that
+//! finds the old segment, and [repairs it from the new file](super::unlisted).
 
 use super::loss::fillers;
 use super::resync::read_remains;
@@ -11,7 +11,7 @@ use crate::checkpoint::orphaned_dir;
 use crate::disk::{DiskFile, OpenMode};
 use crate::error::RepairError;
 use crate::files::check_kept;
-use crate::index::{self, SparseIndex};
+use crate::index::{self, IndexFile, SparseIndex};
 use crate::log::{
     Health, Inner, PartitionLog, StorageFault, index_path, open_segment, segment_path, store_index,
 };
@@ -20,7 +20,7 @@ use crate::segment::{LOGS, Scanner, Segment, log_dir, log_dir_name, segment_name
 use crate::shared::Shared;
 use std::io::{self, IoSlice};
 use std::ops::{ControlFlow, Range};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_record::{BatchHeader, Offset, ProducerId, TopicPartition};
 
@@ -71,16 +71,17 @@ impl Draft {
         check_room(&self.log.shared, bytes)?;
         self.file().write_all_at(&[IoSlice::new(&self.buffer)], position)?;
         // Otherwise the journal would wait for the sync of the whole file.
-        self.file().start_write_back(position, bytes).map_err(|error| self.log.sync_failed(error))?;
+        self.log.check_sync(self.file().start_write_back(position, bytes))?;
         self.buffer.clear();
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), RepairError> {
         self.flush()?;
-        let synced = self.file().sync_data().and_then(|()| check_kept(self.file(), 0..self.segment.bytes));
-        (self.file, self.buffer) = (None, Vec::new());
-        synced.map_err(|error| self.log.sync_failed(error))
+        let file = self.file.take().expect("a draft is synced once");
+        self.buffer = Vec::new();
+        self.log.check_sync(file.sync_data())?;
+        self.log.check_sync(check_kept(&*file, 0..self.segment.bytes))
     }
 }
 
@@ -96,15 +97,8 @@ impl Drop for Draft {
     }
 }
 
-/// Checks that `bytes` more leave the reserve, which is for the journal.
 fn check_room(shared: &Shared, bytes: u64) -> Result<(), RepairError> {
-    let needed = shared.config.reserved_bytes.saturating_add(bytes);
-    let has_room = || shared.volumes.space(&*shared.disk).map(|space| space.free_bytes >= needed);
-    if has_room()? {
-        return Ok(());
-    }
-    shared.reclaim.finish();
-    if has_room()? { Ok(()) } else { Err(RepairError::StorageFull) }
+    if reclaim::make_room(shared, bytes)? { Ok(()) } else { Err(RepairError::StorageFull) }
 }
 
 /// Consecutive batches for one hole, with their positions in the file of a [`Rewrite`].
@@ -137,6 +131,7 @@ pub(super) struct Rewrite {
     pub purged_to: Offset,
     /// No record below this offset supersedes one of the new batches.
     pub compacted_to: Offset,
+    /// The file with the batches of the patches.
     spool: Option<Draft>,
 }
 
@@ -167,13 +162,23 @@ impl Output {
         self.draft.write(batch)
     }
 
-    /// Copies a hole with the bytes that are left of it.
+    fn put_fillers(&mut self, view: &View, offsets: Range<Offset>) -> Result<(), RepairError> {
+        for filler in fillers(view, offsets) {
+            self.put(&filler)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a hole with its damaged bytes, or with zeros if there is no old file.
     fn put_hole(&mut self, old: Option<&dyn DiskFile>, hole: Hole) -> Result<(), RepairError> {
         let from = self.end();
         for position in (hole.from.position..hole.to.position).step_by(BUFFER_BYTES) {
             let len = (hole.to.position - position).min(BUFFER_BYTES as u64);
-            let bytes = old.map(|old| read_remains(old, position, len)).transpose()?;
-            self.draft.write(&bytes.unwrap_or_else(|| vec![0; len as usize]))?;
+            let bytes = match old {
+                Some(old) => read_remains(old, position, len)?,
+                None => vec![0; len as usize],
+            };
+            self.draft.write(&bytes)?;
         }
         self.draft.segment.end = hole.to.offset;
         self.index.skip_to(self.draft.segment.bytes);
@@ -200,6 +205,15 @@ impl Rewrite {
     /// Adds an intact batch that lies in `hole`, after all that were added before.
     pub fn patch(&mut self, hole: &Hole, batch: &[u8]) -> Result<(), RepairError> {
         let header = BatchHeader::parse(batch).expect("it was checked, or built, just before");
+        let offsets = header.base_offset()..header.next_offset();
+        assert!(
+            hole.from.offset <= offsets.start && offsets.end <= hole.to.offset,
+            "a patch lies in its hole"
+        );
+        assert!(
+            self.patches.last().is_none_or(|last| last.to.offset <= offsets.start),
+            "patches are in the order of their offsets"
+        );
         let spool = match &mut self.spool {
             Some(spool) => spool,
             None => self.spool.insert(Draft::create(&self.log, self.segments[0])?),
@@ -221,22 +235,51 @@ impl Rewrite {
     /// Writes the new segments, and puts all of them into the log or none. With `keeps_old`, returns the directory that has
     /// copies of the old files.
     pub fn install(&mut self, keeps_old: bool) -> Result<Option<PathBuf>, RepairError> {
-        self.spool.as_mut().map_or(Ok(()), Draft::flush)?;
+        if let Some(spool) = &mut self.spool {
+            spool.flush()?;
+        }
+        check_room(&self.log.shared, self.segments.iter().map(|old| old.bytes).sum())?;
+        let mut outputs = Vec::new();
+        for old in &self.segments {
+            outputs.push(self.write(old)?);
+        }
+        self.sync_directories()?;
+        let kept = if keeps_old { keep_copies(&self.log, &self.segments)? } else { None };
+        self.swap(&mut outputs)?;
+        Ok(kept)
+    }
+
+    /// Makes the names of the new files durable.
+    fn sync_directories(&self) -> Result<(), RepairError> {
+        let shared = &self.log.shared;
+        for dir in [log_dir(&shared.root, self.view.tp), shared.root.join(LOGS)] {
+            match shared.disk.sync_dir(&dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(RepairError::Changed),
+                synced => self.log.check_sync(synced)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the old segments in the log by `outputs`, unless the log has changed there.
+    fn swap(&self, outputs: &mut [Output]) -> Result<(), RepairError> {
+        assert!(
+            outputs.iter().all(|new| new.draft.file.is_none()),
+            "a file is synced before the log lists it"
+        );
         let shared = &self.log.shared;
         let tp = self.view.tp;
-        check_room(shared, self.segments.iter().map(|old| old.bytes).sum())?;
-        let mut outputs = self.segments.iter().map(|old| self.write(old)).collect::<Result<Vec<_>, _>>()?;
-        let dirs = [log_dir(&shared.root, tp), shared.root.join(LOGS)];
-        dirs.iter().try_for_each(|dir| shared.disk.sync_dir(dir)).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => RepairError::Changed,
-            _ => self.log.sync_failed(error),
-        })?;
-        let kept = if keeps_old { keep_copies(&self.log, &self.segments)? } else { None };
         let mut inner = self.log.lock_for_repair()?;
-        let is_listed = |old: &Segment| inner.segment_of(old.base).filter(|it| it.number == old.number);
-        let listed: Option<Vec<Segment>> = self.segments.iter().map(is_listed).collect();
-        let listed =
-            listed.filter(|_| inner.truncations == self.view.truncations).ok_or(RepairError::Changed)?;
+        if inner.truncations != self.view.truncations {
+            return Err(RepairError::Changed);
+        }
+        let mut listed = Vec::new();
+        for old in &self.segments {
+            match inner.segment_of(old.base) {
+                Some(segment) if segment.number == old.number => listed.push(segment),
+                _ => return Err(RepairError::Changed),
+            }
+        }
         let from = listed[0].base;
         // A replica that has copied only compacted batches may see its first transaction here.
         let first = outputs.iter().find_map(|new| new.first_transactional);
@@ -248,12 +291,14 @@ impl Rewrite {
             inner.compacted_to = inner.compacted_to.min(from.max(self.compacted_to));
             inner.forget_transactions(shared, tp, from)?;
         }
-        for (old, new) in listed.into_iter().zip(&mut outputs) {
+        for (old, new) in listed.into_iter().zip(outputs) {
             let Segment { number, bytes, max_timestamp, .. } = new.draft.segment;
             let segment = Segment { number, bytes, max_timestamp, ..old };
             new.draft.is_listed = inner.replace_segments(shared, tp, &[old], segment);
             assert!(new.draft.is_listed, "the old segment was just found");
-            new.damage.holes.iter().for_each(|hole| inner.damage.add(*hole));
+            for hole in &new.damage.holes {
+                inner.damage.add(*hole);
+            }
             inner.damage.lost_to = inner.damage.lost_to.max(new.damage.lost_to);
             inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to.min(old.end));
         }
@@ -263,9 +308,15 @@ impl Rewrite {
         self.log.publish_transactions(&inner);
         self.log.update_suspects(&inner);
         shared.request_checkpoint();
-        Ok(kept)
+        Ok(())
     }
 
+    pub fn read_index(&self, segment: &Segment) -> Option<IndexFile> {
+        let shared = &self.log.shared;
+        index::read(&*shared.disk, &index_path(shared, self.view.tp, segment), segment)
+    }
+
+    /// Writes and syncs the replacement of one segment.
     fn write(&self, old: &Segment) -> Result<Output, RepairError> {
         let shared = &self.log.shared;
         let tp = self.view.tp;
@@ -283,7 +334,8 @@ impl Rewrite {
         if let Err(StorageFault::Unreadable(from, error)) = &walked {
             self.log.note_unreadable(&mut self.log.lock(), *from, error);
         }
-        written.and(walked.map_err(RepairError::from))?;
+        written?;
+        walked?;
         let new = &mut output.draft.segment;
         assert_eq!(new.end, old.end, "a new segment covers the offsets of the old one");
         if !output.damage.holes.is_empty() {
@@ -294,47 +346,56 @@ impl Rewrite {
             Some(first) => self.changes_history || output.first_transactional.is_some_and(|new| new < first),
             None => output.first_transactional.is_some(),
         };
-        let stored = index::read(&*shared.disk, &index_path(shared, tp, old), old);
-        let producers =
-            stored.filter(|file| file.end == old.end && !is_outdated).and_then(|file| file.producers);
+        let producers = match self.read_index(old) {
+            Some(file) if file.end == old.end && !is_outdated => file.producers,
+            _ => None,
+        };
         let index = std::mem::replace(&mut output.index, SparseIndex::new(old.base, 0));
         store_index(shared, tp, &output.draft.segment, &index, producers.as_ref());
         Ok(output)
     }
 
-    /// Copies an intact batch of the old segment.
+    /// Copies an intact batch of the old segment, unless its transaction is removed.
     fn keep(&self, output: &mut Output, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
-        let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
         let base = header.base_offset();
-        if self.removed.iter().any(|(id, offsets)| producer == Some(*id) && offsets.contains(&base)) {
-            return fillers(&self.view, base..header.next_offset())
-                .try_for_each(|filler| output.put(&filler));
+        if header.is_transactional()
+            && let Some(stamp) = header.producer()
+            && self.removed.iter().any(|(id, offsets)| *id == stamp.id && offsets.contains(&base))
+        {
+            return output.put_fillers(&self.view, base..header.next_offset());
         }
         output.put(batch)
     }
 
-    /// Writes the patches of a hole, and the remains between them. A patch is taken to have the size of the batches that it
-    /// replaces, so it shows where the next one begins in the old file.
+    /// Writes the patches of a hole, and the old bytes between them. A patch is assumed to have the size of the
+    /// batches that it replaces, so it shows where the next batch begins in the old file.
     fn fill(&self, output: &mut Output, old: &Segment, hole: Hole) -> Result<(), RepairError> {
-        let patches = self.patches_of(&hole);
         let mut position = hole.from.position;
-        for patch in patches {
+        for patch in self.patches_of(&hole) {
             let is_last = patch.to.offset == hole.to.offset;
             let end = if is_last { hole.to.position.saturating_sub(patch.bytes()) } else { hole.to.position };
-            self.salvage(output, old, hole, position, (end, patch.from.offset).into())?;
-            let spool = self.spool.as_ref().expect("it holds the patch").file();
-            let mut scanner =
-                Scanner::new(spool, patch.from.position, patch.to.position, patch.from.offset, true);
-            while let Some(next) = scanner.next_batch()? {
-                let changed = || RepairError::Failed("the disk has changed the fetched batches".to_owned());
-                let (at, header) =
-                    next.ok().filter(|(_, it)| self.view.has_epoch_of(it)).ok_or_else(changed)?;
-                output.put(scanner.batch_bytes(at, header.size_in_bytes()))?;
-            }
-            // After a gap the place is unknown, and the gap has got all remains.
+            self.salvage(output, old, hole, position, Boundary { offset: patch.from.offset, position: end })?;
+            self.copy_patch(output, patch)?;
+            // After a gap the position in the old file is unknown, and all remaining bytes were copied into the gap.
             position = if patch.from.offset == hole.from.offset { position + patch.bytes() } else { end };
         }
         self.salvage(output, old, hole, position, hole.to)
+    }
+
+    /// Reads the batches of a patch back from the spool, and checks them again.
+    fn copy_patch(&self, output: &mut Output, patch: &Patch) -> Result<(), RepairError> {
+        let spool = self.spool.as_ref().expect("the spool holds the patch").file();
+        let mut scanner =
+            Scanner::new(spool, patch.from.position, patch.to.position, patch.from.offset, true);
+        while let Some(scanned) = scanner.next_batch()? {
+            match scanned {
+                Ok((at, header)) if self.view.has_epoch_of(&header) => {
+                    output.put(scanner.batch_bytes(at, header.size_in_bytes()))?;
+                }
+                _ => return Err(RepairError::Failed("the disk has changed the fetched batches".to_owned())),
+            }
+        }
+        Ok(())
     }
 
     /// Copies a part of a hole that no patch covers. Batches that turn out to be intact leave the hole.
@@ -348,20 +409,22 @@ impl Rewrite {
     ) -> Result<(), RepairError> {
         let from = Boundary { offset: output.end().offset, position };
         if from.offset == to.offset || to.offset <= self.view.start {
-            return fillers(&self.view, from.offset..to.offset).try_for_each(|filler| output.put(&filler));
+            return output.put_fillers(&self.view, from.offset..to.offset);
         }
         if !from.precedes(to) {
-            return output.put_hole(None, Hole { from, to: (position + 1, to.offset).into(), ..hole });
+            // No bytes are left for these offsets, and a hole needs at least one.
+            let to = Boundary { offset: to.offset, position: position + 1 };
+            return output.put_hole(None, Hole { from, to, ..hole });
         }
         let walk = self.view.walk(&self.log.shared, *old).through_holes();
-        let walked = walk.between::<RepairError>(from, to, |piece| {
+        walk.between::<RepairError>(from, to, |piece| {
             match piece {
                 Piece::Batch(header, batch) => self.keep(output, header, batch)?,
                 Piece::Hole(left) => output.put_hole(walk.file(from.offset)?, left)?,
             }
             Ok(ControlFlow::Continue(()))
-        });
-        walked.map(drop)
+        })?;
+        Ok(())
     }
 }
 
@@ -371,7 +434,8 @@ impl Inner {
         if self.transactions.first.is_none() {
             return Ok(());
         }
-        (self.loaded, self.indexed) = (None, 0);
+        self.loaded = None;
+        self.indexed = 0;
         for segment in self.segments.iter().filter(|segment| segment.base >= from) {
             shared.aborted.forget((tp, segment.number));
             match shared.disk.remove_file(&index_path(shared, tp, segment)) {
@@ -381,7 +445,10 @@ impl Inner {
         }
         // No checkpoint may list the new segments while a power loss can bring these files back.
         let synced = shared.disk.sync_dir(&log_dir(&shared.root, tp));
-        synced.inspect_err(|error| shared.write_failed(tp, io::Error::other(error.to_string())))
+        if let Err(error) = &synced {
+            shared.write_failed(tp, io::Error::other(error.to_string()));
+        }
+        synced
     }
 }
 
@@ -390,14 +457,20 @@ impl PartitionLog {
         if self.shared.is_stopped() || self.shared.is_failed() {
             return Err(RepairError::Failed("the store has stopped writing".to_owned()));
         }
-        Some(self.lock()).filter(|inner| inner.health == Health::Good).ok_or(RepairError::Changed)
+        let inner = self.lock();
+        if inner.health == Health::Good { Ok(inner) } else { Err(RepairError::Changed) }
     }
 
-    /// Ends the process, as after every failed sync.
-    pub(super) fn sync_failed(&self, error: io::Error) -> RepairError {
-        let reason = error.to_string();
-        self.shared.write_failed(self.topic_partition(), error);
-        RepairError::Failed(reason)
+    /// Passes on the result of a sync or a write-back. A failure ends the process.
+    pub(super) fn check_sync<T>(&self, synced: io::Result<T>) -> Result<T, RepairError> {
+        match synced {
+            Ok(value) => Ok(value),
+            Err(error) => {
+                let reason = error.to_string();
+                self.shared.write_failed(self.topic_partition(), error);
+                Err(RepairError::Failed(reason))
+            }
+        }
     }
 
     /// Writes the segment that holds `offset` to a new file. That saves the batches of a file that is open but has lost its
@@ -411,7 +484,8 @@ impl PartitionLog {
         let view = inner.view(tp);
         let segment = inner.segment_of(offset).ok_or(RepairError::Changed)?;
         drop(inner);
-        Rewrite::new(self, view, vec![segment]).install(false).map(drop)
+        Rewrite::new(self, view, vec![segment]).install(false)?;
+        Ok(())
     }
 }
 
@@ -425,9 +499,25 @@ pub(crate) fn keep_copies(log: &PartitionLog, segments: &[Segment]) -> Result<Op
     let (orphaned, dir) = orphaned_dir(shared, &log_dir_name(tp))?;
     shared.disk.create_dir_all(&dir)?;
     drop(directories);
-    let copied = segments.iter().try_fold(false, |has_files, segment| {
-        let old = match open_segment(shared, tp, segment) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(has_files),
+    let copied = copy_files(log, segments, &dir);
+    if !matches!(copied, Ok(count) if count > 0) {
+        let _ = shared.disk.remove_dir_all(&dir);
+        copied?;
+        return Ok(None);
+    }
+    log.check_sync(shared.disk.sync_dir(&dir))?;
+    log.check_sync(shared.disk.sync_dir(&orphaned))?;
+    tracing::warn!(log = %tp, to = %dir.display(), "copies of the segments that the log gives up are kept here");
+    Ok(Some(dir))
+}
+
+/// Copies the files of segments into `dir` and syncs them. Returns how many of the files exist.
+fn copy_files(log: &PartitionLog, segments: &[Segment], dir: &Path) -> Result<usize, RepairError> {
+    let shared = &log.shared;
+    let mut count = 0;
+    for segment in segments {
+        let old = match open_segment(shared, log.topic_partition(), segment) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             opened => opened?,
         };
         let copy =
@@ -436,17 +526,10 @@ pub(crate) fn keep_copies(log: &PartitionLog, segments: &[Segment]) -> Result<Op
         for position in (0..len).step_by(BUFFER_BYTES) {
             let bytes = read_remains(&*old, position, (len - position).min(BUFFER_BYTES as u64))?;
             copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
-            copy.start_write_back(position, bytes.len() as u64).map_err(|error| log.sync_failed(error))?;
+            log.check_sync(copy.start_write_back(position, bytes.len() as u64))?;
         }
-        copy.sync_data().map(|()| true).map_err(|error| log.sync_failed(error))
-    });
-    if !matches!(copied, Ok(true)) {
-        let _ = shared.disk.remove_dir_all(&dir);
-        return copied.map(|_| None);
+        log.check_sync(copy.sync_data())?;
+        count += 1;
     }
-    for dir in [&dir, &orphaned] {
-        shared.disk.sync_dir(dir).map_err(|error| log.sync_failed(error))?;
-    }
-    tracing::warn!(log = %tp, to = %dir.display(), "copies of the segments that the log gives up are kept here");
-    Ok(Some(dir))
+    Ok(count)
 }

@@ -4,16 +4,17 @@
 //! Known limitations:
 //! * Batches from which compaction or an idempotency key has removed records may have to be fetched again, and batches
 //!   after a lost end are not served. In both cases the file moves to `orphaned/`.
-//! * A file that is shorter than the old segment counts as unfinished, and is removed. So is the source of a partial
+//! * A file that is shorter than the old segment is treated as unfinished, and is removed. So is the source of a partial
 //!   repair if the segment begins before the end of an accepted loss, because it could revive aborted records.
 //! * A power loss may bring back a segment that was replaced and deleted. The start deletes it unread, even if its
 //!   replacement has been damaged since. It reads a file that a repair or compaction wrote only if that damage is
 //!   already known.
 
 use super::repair::RangeRepair;
+use super::walk::Walk;
 use super::{Boundary, Hole, Piece, lacks_records};
 use crate::checkpoint::set_aside;
-use crate::disk::{OpenMode, is_device_error};
+use crate::disk::{DiskFile, OpenMode, is_device_error};
 use crate::error::RepairError;
 use crate::log::{PartitionLog, segment_path};
 use crate::segment::{Scanner, Segment};
@@ -21,24 +22,24 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use strandline_record::BatchHeader;
 
-/// The remaining use of an unlisted file after a repair from it.
-pub(crate) enum Unlisted {
-    Useless,
+/// The state of an unlisted file after a repair from it.
+pub(crate) enum UnlistedFile {
+    Obsolete,
     /// Its segment is still damaged, perhaps because its batches could revive a record.
-    MayHaveMore,
+    MayBeNeeded,
 }
 
 impl PartitionLog {
-    /// Takes what the log lacks from an unlisted file, and removes it. It moves to `orphaned/` if the log did not take all
-    /// that it may need. After a failure the file stays for [`examine_holes`](Self::examine_holes).
-    pub(crate) fn use_up(self: &Arc<Self>, unlisted: Segment) {
+    /// Repairs the log from an unlisted file, and removes the file. If the segment is still damaged, the file moves to
+    /// `orphaned/` instead. After a failure it stays for [`examine_holes`](Self::examine_holes).
+    pub(crate) fn dispose_of_unlisted(self: &Arc<Self>, unlisted: Segment) {
         let shared = &self.shared;
         let tp = self.topic_partition();
         let path = segment_path(shared, tp, &unlisted);
         match self.repair_from_unlisted(&unlisted) {
             // If this fails, the next start removes it.
-            Ok(Unlisted::Useless) => drop(shared.disk.remove_file(&path)),
-            Ok(Unlisted::MayHaveMore) => match set_aside(shared, tp, &[unlisted]) {
+            Ok(UnlistedFile::Obsolete) => drop(shared.disk.remove_file(&path)),
+            Ok(UnlistedFile::MayBeNeeded) => match set_aside(shared, tp, &[unlisted]) {
                 Ok(()) => {}
                 Err(error) if !is_device_error(&error) => {
                     tracing::warn!(file = %path.display(), %error, "cannot set this file aside now");
@@ -57,43 +58,63 @@ impl PartitionLog {
     pub(crate) fn repair_from_unlisted(
         self: &Arc<Self>,
         unlisted: &Segment,
-    ) -> Result<Unlisted, RepairError> {
+    ) -> Result<UnlistedFile, RepairError> {
         let shared = &self.shared;
         let tp = self.topic_partition();
         let view = self.lock().view(tp);
+        let Some(old) = view.segment_of(unlisted.base) else { return Ok(UnlistedFile::Obsolete) };
         // A shorter file is unfinished or compacted, and not worth delaying the start.
-        let is_replaced = |old: &Segment| old.base == unlisted.base && old.bytes <= unlisted.bytes;
-        let Some(old) = view.segment_of(unlisted.base).filter(is_replaced) else {
-            return Ok(Unlisted::Useless);
-        };
-        let walk = view.walk(shared, old).giving_up(true);
+        if old.base != unlisted.base || unlisted.bytes < old.bytes {
+            return Ok(UnlistedFile::Obsolete);
+        }
+        // The crash may have come before the holes were recorded.
+        let walk = view.walk(shared, old).with_unreadable_as_damage(true);
         walk.run(Boundary::start_of(&old), |_| ControlFlow::Continue(()))?;
         let mut inner = self.lock();
         inner.note_findings(shared, tp, &view);
         let holes = inner.damage.of(&old).to_vec();
         drop(inner);
-        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(Unlisted::Useless) };
+        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(UnlistedFile::Obsolete) };
         let file = shared.disk.open_without_spares(&segment_path(shared, tp, unlisted), OpenMode::Read)?;
-        let walk = view.walk(shared, old).through_holes().giving_up(false).in_file(Some(file.clone()));
-        let read = holes.into_iter().try_for_each(|Hole { mut from, to, .. }| {
-            // After a truncation, the end of a hole has no exact position, which a walk needs.
-            let mut scanner = Scanner::new(&*file, from.position, to.position, from.offset, true);
-            while from.precedes(to)
-                && let Some(Ok((at, header))) = scanner.next_batch()?
-            {
-                offer(&mut repair, &header, scanner.batch_bytes(at, header.size_in_bytes()))?;
-                from = from.after(&header);
-            }
-            let walked = walk.between::<RepairError>(from, to, |piece| match piece {
-                Piece::Batch(header, batch) => offer(&mut repair, header, batch).map(ControlFlow::Continue),
-                Piece::Hole(_) => Ok(ControlFlow::Continue(())),
-            });
-            walked.map(drop)
-        });
-        repair.finish().and(read)?;
+        let walk = view
+            .walk(shared, old)
+            .through_holes()
+            .with_unreadable_as_damage(false)
+            .in_file(Some(file.clone()));
+        let offered = offer_batches(&mut repair, &holes, &*file, &walk);
+        // The batches before a failed read are installed too.
+        repair.finish()?;
+        offered?;
         let has_holes = self.damaged_ranges().iter().any(|left| left.start < old.end && old.base < left.end);
-        Ok(if has_holes { Unlisted::MayHaveMore } else { Unlisted::Useless })
+        Ok(if has_holes { UnlistedFile::MayBeNeeded } else { UnlistedFile::Obsolete })
     }
+}
+
+/// Passes the intact batches that `file` has in the place of `holes` to the repair. `walk` reads the same file.
+fn offer_batches(
+    repair: &mut RangeRepair,
+    holes: &[Hole],
+    file: &dyn DiskFile,
+    walk: &Walk<'_>,
+) -> Result<(), RepairError> {
+    for hole in holes {
+        // After a truncation, the end of a hole has no exact position, which a walk needs.
+        let mut from = hole.from;
+        let mut scanner = Scanner::new(file, from.position, hole.to.position, from.offset, true);
+        while from.precedes(hole.to)
+            && let Some(Ok((at, header))) = scanner.next_batch()?
+        {
+            offer(repair, &header, scanner.batch_bytes(at, header.size_in_bytes()))?;
+            from = from.after(&header);
+        }
+        walk.between::<RepairError>(from, hole.to, |piece| {
+            if let Piece::Batch(header, batch) = piece {
+                offer(repair, header, batch)?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    Ok(())
 }
 
 /// Passes a batch to the repair, if it fits. Compaction may have written it, with any tombstone removed.

@@ -1,4 +1,4 @@
-//! Reading a segment batch by batch, around the holes that are known and those that turn up. Takes no lock.
+//! Reads a segment batch by batch, skipping known holes and measuring new ones. Takes no lock.
 
 use super::resync::Search;
 use super::{Boundary, Damage, Hole};
@@ -18,7 +18,7 @@ use strandline_record::{BatchHeader, Offset, TopicPartition};
 /// Intact bytes that are read after a suspect batch. A read may report damage a batch too early.
 const EXAMINED_BYTES: u64 = 1 << 20;
 
-/// A log at one moment, for work without its lock. [`Inner::note_findings`] takes over the holes that the work finds.
+/// A snapshot of a log, for reading without its lock. [`Inner::note_findings`] adds the newly found holes to the log.
 #[derive(Debug)]
 pub(crate) struct View {
     pub tp: TopicPartition,
@@ -33,6 +33,7 @@ pub(crate) struct View {
     pub index_interval_bytes: u32,
     pub max_message_bytes: usize,
     active_index: Option<Arc<SparseIndex>>,
+    /// The holes that walks over this view have found.
     found: RefCell<Damage>,
 }
 
@@ -43,6 +44,10 @@ impl Inner {
 
     /// A view that serves only for walks over `segments`. Without the active segment's index, they use its file.
     pub fn partial_view(&self, tp: TopicPartition, segments: VecDeque<Segment>, with_index: bool) -> View {
+        let active_index = match &self.loaded {
+            Some(loaded) if with_index => Some(Arc::new(loaded.index.clone())),
+            _ => None,
+        };
         View {
             tp,
             segments,
@@ -55,11 +60,7 @@ impl Inner {
             transactions: self.transactions,
             index_interval_bytes: self.config.index_interval_bytes,
             max_message_bytes: self.config.max_message_bytes,
-            active_index: self
-                .loaded
-                .as_ref()
-                .filter(|_| with_index)
-                .map(|loaded| Arc::new(loaded.index.clone())),
+            active_index,
             found: RefCell::default(),
         }
     }
@@ -82,10 +83,38 @@ impl View {
     }
 
     pub fn walk<'a>(&'a self, shared: &'a Shared, segment: Segment) -> Walk<'a> {
-        let holes = self.damage.of(&segment);
-        let file = OnceCell::new();
-        let index = OnceCell::new();
-        Walk { shared, view: self, segment, holes, gives_up: false, file, index }
+        Walk {
+            shared,
+            view: self,
+            segment,
+            holes: self.damage.of(&segment),
+            unreadable_is_damage: false,
+            file: OnceCell::new(),
+            index: OnceCell::new(),
+        }
+    }
+
+    /// Reads the batch that holds `suspect` and some after it, to find their holes.
+    pub fn examine(
+        &self,
+        shared: &Shared,
+        suspect: Offset,
+        unreadable_is_damage: bool,
+    ) -> Result<(), StorageFault> {
+        let Some(segment) = self.segment_of(suspect) else { return Ok(()) };
+        let walk = self.walk(shared, segment).with_unreadable_as_damage(unreadable_is_damage);
+        let from = walk.before(suspect);
+        walk.bypass_cache(from, 2 * EXAMINED_BYTES);
+        let mut read = 0;
+        walk.run(from, |piece| {
+            if let Piece::Batch(header, bytes) = piece
+                && header.base_offset() > suspect
+            {
+                read += bytes.len() as u64;
+            }
+            if read < EXAMINED_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(())
     }
 }
 
@@ -100,24 +129,24 @@ pub(crate) struct Walk<'a> {
     shared: &'a Shared,
     view: &'a View,
     segment: Segment,
-    /// These parts are not read.
+    /// The known holes, which are skipped without reading them.
     holes: &'a [Hole],
     /// Bytes that the device does not return count as damaged.
-    gives_up: bool,
-    /// `None`: it is missing.
+    unreadable_is_damage: bool,
+    /// Opened at the first use. `None`: the file is missing.
     file: OnceCell<Option<Arc<dyn DiskFile>>>,
     index: OnceCell<Option<Arc<SparseIndex>>>,
 }
 
 impl Walk<'_> {
-    /// Lets bytes that the device does not return count as damaged, because the failure has lasted.
-    pub fn giving_up(self, gives_up: bool) -> Self {
-        Walk { gives_up, ..self }
+    /// Sets whether bytes that the device does not return count as damaged. They do once the failure has lasted.
+    pub fn with_unreadable_as_damage(self, unreadable_is_damage: bool) -> Self {
+        Walk { unreadable_is_damage, ..self }
     }
 
     /// Reads the known holes too.
     pub fn through_holes(self) -> Self {
-        Walk { holes: &[], gives_up: true, ..self }
+        Walk { holes: &[], unreadable_is_damage: true, ..self }
     }
 
     /// Reads this file instead of the one that the store has open.
@@ -133,35 +162,54 @@ impl Walk<'_> {
         Ok(self.file.get().and_then(Option::as_deref))
     }
 
-    /// `None`: the error means damage.
+    /// Classifies the result of a read at offset `at`. `None`: its error means damage.
     fn unless_damaged<T>(&self, read: io::Result<T>, at: Offset) -> Result<Option<T>, StorageFault> {
-        match read.map_err(|error| read_fault(self.shared, error, at)) {
-            Err(StorageFault::Damaged(_)) => Ok(None),
-            Err(StorageFault::Unreadable(_, error)) if self.gives_up && is_device_error(&error) => Ok(None),
-            read => read.map(Some),
+        let error = match read {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => error,
+        };
+        match read_fault(self.shared, error, at) {
+            StorageFault::Damaged(_) => Ok(None),
+            StorageFault::Unreadable(_, error) if self.unreadable_is_damage && is_device_error(&error) => {
+                Ok(None)
+            }
+            fault => Err(fault),
         }
     }
 
     /// The index of the segment or of its beginning, if there is one.
     pub fn index(&self) -> Option<&SparseIndex> {
-        let shared = self.shared;
+        self.index.get_or_init(|| self.load_index()).as_deref()
+    }
+
+    fn load_index(&self) -> Option<Arc<SparseIndex>> {
         let tp = self.view.tp;
         let segment = &self.segment;
-        let in_memory = || match segment.closed {
-            true => shared.indexes.get((tp, segment.number)),
-            false => self.view.active_index.clone().filter(|_| self.view.segments.back() == Some(segment)),
+        let in_memory = if segment.closed {
+            self.shared.indexes.get((tp, segment.number))
+        } else if self.view.segments.back() == Some(segment) {
+            self.view.active_index.clone()
+        } else {
+            None
         };
-        let in_file = || index::read(&*shared.disk, &index_path(shared, tp, segment), segment);
-        self.index.get_or_init(|| in_memory().or_else(|| Some(Arc::new(in_file()?.index)))).as_deref()
+        if in_memory.is_some() {
+            return in_memory;
+        }
+        let file = index::read(&*self.shared.disk, &index_path(self.shared, tp, segment), segment)?;
+        Some(Arc::new(file.index))
     }
 
     /// Returns a boundary at or before the batch that holds `offset`.
     pub fn before(&self, offset: Offset) -> Boundary {
-        let index = (offset > self.segment.base).then(|| self.index()).flatten();
-        index.map_or(Boundary::start_of(&self.segment), |index| index.before_offset(offset).into())
+        if offset > self.segment.base
+            && let Some(index) = self.index()
+        {
+            return Boundary::from(index.before_offset(offset));
+        }
+        Boundary::start_of(&self.segment)
     }
 
-    /// Passes the pieces from `from` on to `visit`, until it breaks. Returns the end of the last one.
+    /// Passes the pieces from `from` on to `visit`, until it breaks. Returns the end of the last visited piece.
     pub fn run(
         &self,
         from: Boundary,
@@ -170,6 +218,7 @@ impl Walk<'_> {
         self.between(from, Boundary::end_of(&self.segment), |piece| Ok(visit(piece)))
     }
 
+    /// Like [`run`](Self::run), up to `end`, with a `visit` that may fail.
     pub(super) fn between<E: From<StorageFault>>(
         &self,
         mut at: Boundary,
@@ -177,14 +226,23 @@ impl Walk<'_> {
         mut visit: impl FnMut(Piece<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<Boundary, E> {
         while at.precedes(end) {
-            let known = self.holes.iter().find(|hole| hole.to.offset > at.offset);
-            let limit = known.map_or(end, |hole| hole.from.min(end));
-            let hole = match known.filter(|_| !at.precedes(limit)) {
-                Some(known) => Hole { from: at, ..*known },
-                None if self.intact(&mut at, limit, &mut visit)?.is_break() => break,
-                None if at == limit => continue,
-                None => self.measure(at, limit)?,
+            let next_hole = self.holes.iter().find(|hole| hole.to.offset > at.offset);
+            let limit = next_hole.map_or(end, |hole| hole.from.min(end));
+            let hole = if let Some(known) = next_hole
+                && !at.precedes(limit)
+            {
+                // The walk has reached a known hole.
+                Hole { from: at, ..*known }
+            } else {
+                if self.visit_intact_batches(&mut at, limit, &mut visit)?.is_break() {
+                    break;
+                }
+                if at == limit {
+                    continue;
+                }
+                self.measure_hole(at, limit)?
             };
+            assert!(at.offset < hole.to.offset, "each hole advances the walk");
             at = hole.to;
             if visit(Piece::Hole(hole))?.is_break() {
                 break;
@@ -193,8 +251,8 @@ impl Walk<'_> {
         Ok(at)
     }
 
-    /// Visits batches up to `limit`, or up to the first one that is not intact.
-    fn intact<E: From<StorageFault>>(
+    /// Visits batches, and moves `at` past them, up to `limit` or the first damaged batch.
+    fn visit_intact_batches<E: From<StorageFault>>(
         &self,
         at: &mut Boundary,
         limit: Boundary,
@@ -202,48 +260,44 @@ impl Walk<'_> {
     ) -> Result<ControlFlow<()>, E> {
         let Some(file) = self.file(at.offset)? else { return Ok(ControlFlow::Continue(())) };
         let mut scanner = Scanner::new(file, at.position, limit.position, at.offset, true);
-        while let Some(Some(Ok((position, header)))) = self.unless_damaged(scanner.next_batch(), at.offset)?
-            && self.view.has_epoch_of(&header)
-            && at.after(&header).leads_to(limit)
+        while let Some(Ok((position, header))) =
+            self.unless_damaged(scanner.next_batch(), at.offset)?.flatten()
         {
-            *at = at.after(&header);
-            if visit(Piece::Batch(&header, scanner.batch_bytes(position, header.size_in_bytes())))?.is_break()
-            {
+            let batch_end = at.after(&header);
+            if !self.view.has_epoch_of(&header) || !batch_end.leads_to(limit) {
+                break;
+            }
+            *at = batch_end;
+            let batch = scanner.batch_bytes(position, header.size_in_bytes());
+            if visit(Piece::Batch(&header, batch))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Finds the end of the damage that begins at `from`, and notes the hole.
-    fn measure(&self, from: Boundary, limit: Boundary) -> Result<Hole, StorageFault> {
+    /// Finds the end of the damage that begins at `from`, and records the hole in the view.
+    fn measure_hole(&self, from: Boundary, limit: Boundary) -> Result<Hole, StorageFault> {
         let mut hole = Hole { number: self.segment.number, from, to: limit, may_hold_marker: true };
         if let Some(file) = self.file(from.offset)?
-            && self.unless_damaged(file.len(), from.offset)?.is_some_and(|len| len > from.position)
+            && let Some(len) = self.unless_damaged(file.len(), from.offset)?
+            && len > from.position
         {
-            let indexed = self.index().and_then(|index| index.after_offset(from.offset)).map(Boundary::from);
-            hole.to = indexed.filter(|next| from.precedes(*next) && next.precedes(limit)).unwrap_or(limit);
-            let narrowed = Search { file, view: self.view, hole }.narrow();
-            hole = self.unless_damaged(narrowed, from.offset)?.unwrap_or(hole);
+            if let Some(index) = self.index()
+                && let Some(indexed) = index.after_offset(from.offset).map(Boundary::from)
+                && indexed.is_between(from, limit)
+            {
+                hole.to = indexed;
+            }
+            let search = Search { file, view: self.view, hole };
+            if let Some(narrowed) = self.unless_damaged(search.narrow(), from.offset)? {
+                hole = narrowed;
+            }
         }
+        assert!(from.precedes(hole.to), "a hole has offsets and bytes");
+        assert!(hole.to.leads_to(limit), "a new hole ends before the next known one");
         self.view.found.borrow_mut().add(hole);
         Ok(hole)
-    }
-
-    /// Reads the batch that holds `suspect` and some after it, to find their holes.
-    pub fn examine(&self, suspect: Offset) -> Result<(), StorageFault> {
-        let from = self.before(suspect);
-        let mut read = 0;
-        self.bypass_cache(from, 2 * EXAMINED_BYTES);
-        let walked = self.run(from, |piece| {
-            if let Piece::Batch(header, bytes) = piece
-                && header.base_offset() > suspect
-            {
-                read += bytes.len() as u64;
-            }
-            if read < EXAMINED_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        walked.map(drop)
     }
 
     /// Reads a known hole again, and returns the parts of it that are still damaged.
@@ -251,8 +305,8 @@ impl Walk<'_> {
         let walk = self.through_holes();
         walk.bypass_cache(hole.from, hole.bytes());
         let walked = walk.between::<StorageFault>(hole.from, hole.to, |_| Ok(ControlFlow::Continue(())));
-        let left = walk.view.take_found();
-        if walked.is_ok() { left } else { vec![hole] }
+        let still_damaged = walk.view.take_found();
+        if walked.is_ok() { still_damaged } else { vec![hole] }
     }
 
     /// Makes the next read go to the device.

@@ -1,4 +1,4 @@
-//! Decides whether bytes that could not be read are damaged, and takes back damage that is no longer true.
+//! Decides whether bytes that could not be read are damaged, and removes holes whose bytes are intact again.
 //!
 //! ```text
 //!   a read finds wrong bytes ──────────────────────────────────────────────────────────────────► hole
@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
-/// Time for which reads of a place must fail until it counts as damaged, in ms. A connection to a disk that was
+/// Time for which reads of some bytes must fail until they count as damaged, in ms. A connection to a disk that was
 /// interrupted comes back within seconds.
 const LASTING_MS: i64 = 10_000;
 /// Longest time between two failed reads that counts towards [`LASTING_MS`], in ms. The device may have worked while the
@@ -33,13 +33,13 @@ const GAP_MAX_MS: i64 = 2_000;
 /// Interval between two reads of a hole, in ms.
 const HOLES_EVERY_MS: i64 = 60_000;
 
-/// A place that could not be read.
+/// A failed read that is repeated until it succeeds or proves damage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Doubt {
     from: Offset,
     /// Uptime of the process at the last failed read, in ms.
     read_at_ms: i64,
-    /// Time for which only the device has failed, in ms.
+    /// Time for which all reads have failed with an error of the device, in ms.
     failed_ms: i64,
 }
 
@@ -51,17 +51,25 @@ impl Inner {
             let view = self.view(tp);
             for segment in &view.segments {
                 for hole in view.damage.of(segment) {
-                    self.narrow(shared, tp, *hole, view.walk(shared, *segment).examine_hole(*hole));
+                    let left = view.walk(shared, *segment).examine_hole(*hole);
+                    self.narrow(shared, tp, *hole, left);
                 }
             }
             self.close_if_damaged(shared, tp);
         }
-        let mark = self.damaged.filter(|mark| *mark < self.end);
-        let is_settled = mark.is_some_and(|mark| self.locate(shared, tp, mark, true).is_ok());
-        if is_settled {
-            self.damaged = (!self.ends_whole).then_some(self.end);
+        assert!(
+            self.active().is_none_or(|active| self.damage.of(active).is_empty()),
+            "a segment with a hole is closed after recovery"
+        );
+        let Some(mark) = self.damaged else { return false };
+        if mark >= self.end {
+            return false;
         }
-        is_settled
+        if self.locate(shared, tp, mark, true).is_err() {
+            return false;
+        }
+        self.damaged = if self.ends_whole { None } else { Some(self.end) };
+        true
     }
 
     /// Like [`PartitionLog::locate`], under the lock.
@@ -70,24 +78,28 @@ impl Inner {
         shared: &Shared,
         tp: TopicPartition,
         suspect: Offset,
-        gives_up: bool,
+        unreadable_is_damage: bool,
     ) -> Result<bool, StorageFault> {
         let view = self.view(tp);
-        let walk = view.segment_of(suspect).map(|segment| view.walk(shared, segment).giving_up(gives_up));
-        let examined = walk.map_or(Ok(()), |walk| walk.examine(suspect));
-        if self.note_findings(shared, tp, &view) { Ok(true) } else { examined.map(|()| false) }
+        let examined = view.examine(shared, suspect, unreadable_is_damage);
+        let has_new_hole = self.note_findings(shared, tp, &view);
+        if !has_new_hole {
+            examined?;
+        }
+        Ok(has_new_hole)
     }
 }
 
 impl PartitionLog {
-    /// Reads the batches around a suspect offset, and notes their holes. Returns whether one is new. With `gives_up`, bytes
-    /// that the device does not return count as damaged.
-    pub(crate) fn locate(&self, suspect: Offset, gives_up: bool) -> Result<bool, StorageFault> {
-        let shared = &self.shared;
+    /// Reads the batches around a suspect offset, and notes their holes. Returns whether a hole is new.
+    pub(crate) fn locate(&self, suspect: Offset, unreadable_is_damage: bool) -> Result<bool, StorageFault> {
         let view = self.lock().view(self.tp);
-        let walk = view.segment_of(suspect).map(|segment| view.walk(shared, segment).giving_up(gives_up));
-        let examined = walk.map_or(Ok(()), |walk| walk.examine(suspect));
-        if self.lock().note_findings(shared, self.tp, &view) { Ok(true) } else { examined.map(|()| false) }
+        let examined = view.examine(&self.shared, suspect, unreadable_is_damage);
+        let has_new_hole = self.lock().note_findings(&self.shared, self.tp, &view);
+        if !has_new_hole {
+            examined?;
+        }
+        Ok(has_new_hole)
     }
 
     /// Notes that the bytes from `from` on could not be read. They are read again soon.
@@ -113,10 +125,11 @@ impl PartitionLog {
             return; // A later log may have its name.
         }
         let mut suspects = self.shared.suspects.lock();
-        match inner.doubt.is_some() || inner.damaged.is_some() || !inner.damage.holes.is_empty() {
-            true => suspects.insert(self.topic_partition()),
-            false => suspects.remove(&self.topic_partition()),
-        };
+        if inner.doubt.is_some() || inner.damaged.is_some() || !inner.damage.holes.is_empty() {
+            suspects.insert(self.tp);
+        } else {
+            suspects.remove(&self.tp);
+        }
     }
 
     fn examine_doubt(&self) {
@@ -142,7 +155,9 @@ impl PartitionLog {
         let shared = &self.shared;
         let tp = self.tp;
         let unlisted = std::mem::take(&mut self.lock().unlisted);
-        unlisted.into_iter().for_each(|file| self.use_up(file));
+        for file in unlisted {
+            self.dispose_of_unlisted(file);
+        }
         let (view, is_compacted) = {
             let mut inner = self.lock();
             if inner.damage.holes.is_empty() || inner.health != Health::Good {
@@ -157,13 +172,14 @@ impl PartitionLog {
                 if self.lock().narrow(shared, tp, *hole, left) {
                     tracing::warn!(log = %tp, offsets = ?hole.offsets(), "records that counted as damaged are intact");
                 }
-                // Nobody repairs deleted records, but compaction waits for every hole.
+                // Deleted records are never repaired, but compaction waits for every hole.
                 let is_deleted = hole.to.offset <= view.start && self.lock().damage.holes.contains(hole);
-                let mended = match is_deleted && is_compacted {
-                    true => self.rewrite_segment(hole.from.offset),
-                    false => self.repair_from_cache(hole).map(drop),
+                let repaired = if is_deleted && is_compacted {
+                    self.rewrite_segment(hole.from.offset)
+                } else {
+                    self.repair_from_cache(hole)
                 };
-                if let Err(error) = mended {
+                if let Err(error) = repaired {
                     tracing::warn!(log = %tp, %error, "cannot write a damaged segment again");
                 }
             }
@@ -177,28 +193,32 @@ impl PartitionLog {
 }
 
 impl Store {
-    /// The logs that have a damaged range, a lost end or a place that could not be read. One that has recovered may be listed
+    /// The logs that have a damaged range, a lost end or a failed read. A log that has recovered may be listed
     /// until the next [`Store::examine_doubts`]. Visits no log.
     pub fn suspect_logs(&self) -> Vec<TopicPartition> {
         self.shared().suspects.lock().iter().copied().collect()
     }
 
-    /// Reads again what could not be read or counts as damaged, and returns the logs whose damaged ranges have changed. Call
-    /// it about every second, where it may wait for the disk.
+    /// Repeats the failed reads, reads the damaged ranges again, and returns the logs whose damaged ranges have
+    /// changed. Call it about every second, where it may wait for the disk.
     pub fn examine_doubts(&self) -> Vec<TopicPartition> {
         let shared = self.shared();
         if shared.is_stopped() || shared.is_failed() {
             return Vec::new();
         }
-        let has_changed = |log: Arc<PartitionLog>| {
+        let mut changed = Vec::new();
+        for tp in self.suspect_logs() {
+            let Some(log) = shared.get(tp) else { continue };
             let before = log.damaged_ranges();
             log.examine_doubt();
             if shared.uptime_ms() >= log.lock().examine_at_ms {
                 log.examine_holes();
             }
             log.update_suspects(&log.lock());
-            log.damaged_ranges() != before
-        };
-        self.suspect_logs().into_iter().filter(|tp| shared.get(*tp).is_some_and(has_changed)).collect()
+            if log.damaged_ranges() != before {
+                changed.push(tp);
+            }
+        }
+        changed
     }
 }

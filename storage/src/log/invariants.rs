@@ -3,16 +3,20 @@
 use super::{Health, Inner};
 
 impl Inner {
-    /// Checks the invariants in the heads of the crate, of [`super`] and of [`crate::damage`], in builds with debug
-    /// assertions. Without holes it looks only at the ends of the log; each checkpoint checks all segments.
+    /// Checks the invariants in the heads of the crate, of [`super`] and of [`crate::damage`]. Release builds check only
+    /// the first few. Without holes it looks only at the ends of the log; each checkpoint checks all segments.
     pub fn check_invariants(&self) {
-        if !cfg!(debug_assertions) || self.health == Health::Deleted {
+        if self.health == Health::Deleted {
             return;
         }
         assert!(self.start <= self.end, "the log starts at or before its end");
-        assert!(self.flushed <= self.end, "nothing is flushed beyond the log end");
         assert!(self.compacted_to <= self.end, "nothing is compacted beyond the log end");
         assert!(self.transactions.decided_to <= self.end, "nothing is decided beyond the log end");
+        assert!(self.ends_whole || self.damaged.is_some(), "a log that may have lost its end is marked");
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        assert!(self.flushed <= self.end, "nothing is flushed beyond the log end");
         assert!(self.epochs.is_sound(self.end), "epochs increase, and begin in the log");
         let mut segments = self.segments.iter().filter(|segment| segment.bytes > 0);
         match segments.clone().next() {

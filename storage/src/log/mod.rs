@@ -175,7 +175,7 @@ pub(crate) struct Inner {
     pub next_compacted: u64,
     /// Segments that compaction puts into the log from now on have at least this number.
     pub next_replacement: u64,
-    /// Files that [`PartitionLog::use_up`] could not use yet.
+    /// Files that [`PartitionLog::dispose_of_unlisted`] has to try again.
     pub unlisted: Vec<Segment>,
     /// Offset below which everything has been compacted; at most the log end.
     pub compacted_to: Offset,

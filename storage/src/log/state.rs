@@ -304,6 +304,7 @@ impl Inner {
 
     /// Returns the number for the next file that compaction writes.
     pub fn take_compacted_number(&mut self) -> u64 {
+        assert!(numbers::is_compacted(self.next_compacted), "compacted files have their own numbers");
         let next = numbers::after(self.next_compacted);
         std::mem::replace(&mut self.next_compacted, next)
     }

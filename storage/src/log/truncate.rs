@@ -5,7 +5,7 @@
 //! and files that are no longer needed are removed after the next checkpoint.
 
 use super::{Health, Inner, PartitionLog, StorageFault};
-use crate::damage::{Piece, keep_copies};
+use crate::damage::{Boundary, Piece, keep_copies};
 use crate::error::{LogError, RepairError};
 use crate::journal::Op;
 use crate::numbers;
@@ -29,8 +29,10 @@ impl PartitionLog {
         if end < inner.start {
             return Ok(self.reset_locked(&mut inner, end));
         }
-        let cut = inner.cut(&self.shared, self.tp, end);
-        let end = cut.map_err(|fault| self.log_error(&mut inner, fault))?;
+        let end = match inner.cut(&self.shared, self.tp, end) {
+            Ok(end) => end,
+            Err(fault) => return Err(self.log_error(&mut inner, fault)),
+        };
         let op = Op::Truncate { end, next_number: inner.next_number };
         self.journal(&mut inner, op);
         drop(inner);
@@ -172,45 +174,52 @@ impl Inner {
         // Everything that can fail comes first; the changes after it cannot.
         let at = self.segments.partition_point(|segment| segment.end <= end);
         let segment = self.segments[at];
-        let mut kept = segment;
-        (kept.bytes, kept.end, kept.max_timestamp) = (0, segment.base, -1);
-        if end > segment.base.max(self.start) {
-            (kept.bytes, kept.end, kept.max_timestamp) = self.find_cut(shared, tp, &segment, end)?;
-        }
+        let kept = if end > segment.base.max(self.start) {
+            self.find_cut(shared, tp, &segment, end)?
+        } else {
+            Segment { bytes: 0, end: segment.base, max_timestamp: -1, ..segment }
+        };
         Ok(self.cut_found(shared, tp, at, kept))
     }
 
-    /// Returns length, end and largest timestamp of a segment without the batch that holds `end` and all
-    /// later ones. A hole that holds `end` stays up to there, because its records may be acknowledged.
+    /// Returns a segment without the batch that holds `end` and all later batches. A hole that holds `end` stays up to
+    /// there, because its records may be acknowledged.
     fn find_cut(
         &mut self,
         shared: &Shared,
         tp: TopicPartition,
         segment: &Segment,
         end: Offset,
-    ) -> Result<(u64, Offset, i64), StorageFault> {
+    ) -> Result<Segment, StorageFault> {
         let view = self.view(tp);
         let walk = view.walk(shared, *segment);
-        // From an entry before `end`, so that the walk meets a hole that holds it.
+        // From an entry before `end`, so that the walk finds a hole that holds `end`.
         let indexed = walk.index().map(|index| index.before_offset_with_timestamp(end.plus(-1)));
-        let (mut bytes, mut offset, mut max_timestamp) = indexed.unwrap_or((0, segment.base, -1));
-        let walked = walk.run((bytes, offset).into(), |piece| {
+        let (bytes, offset, max_timestamp) = indexed.unwrap_or((0, segment.base, -1));
+        let mut kept = Segment { bytes, end: offset, max_timestamp, ..*segment };
+        let walked = walk.run(Boundary::end_of(&kept), |piece| {
             match piece {
                 Piece::Batch(header, _) if header.next_offset() > end => return ControlFlow::Break(()),
                 Piece::Batch(header, batch) => {
-                    (bytes, offset) = (bytes + batch.len() as u64, header.next_offset());
-                    max_timestamp = max_timestamp.max(header.max_timestamp());
+                    kept.bytes += batch.len() as u64;
+                    kept.end = header.next_offset();
+                    kept.max_timestamp = kept.max_timestamp.max(header.max_timestamp());
                 }
-                Piece::Hole(hole) => (bytes, offset) = (hole.to.position, hole.to.offset.min(end)),
+                Piece::Hole(hole) => {
+                    kept.bytes = hole.to.position;
+                    kept.end = hole.to.offset.min(end);
+                }
             }
-            if offset < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if kept.end < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         self.note_findings(shared, tp, &view);
         walked?;
-        if let Some(hole) = self.damage.of(segment).iter().rfind(|hole| hole.from.offset < offset) {
-            (bytes, max_timestamp) = (bytes.max(hole.to.position), segment.max_timestamp);
+        if let Some(hole) = self.damage.of(segment).iter().rfind(|hole| hole.from.offset < kept.end) {
+            kept.bytes = kept.bytes.max(hole.to.position);
+            kept.max_timestamp = segment.max_timestamp;
         }
-        Ok((bytes, offset, max_timestamp))
+        assert!(kept.end <= end, "a truncation keeps no offset at or above the new end");
+        Ok(kept)
     }
 
     fn cut_found(&mut self, shared: &Shared, tp: TopicPartition, at: usize, mut kept: Segment) -> Offset {
@@ -257,7 +266,8 @@ impl Inner {
         // numbers; if the journal entry of this reset is lost, it must not continue from the old files into
         // the new ones.
         self.next_number = numbers::after(self.next_number);
-        (self.start, self.end) = (start, start);
+        self.start = start;
+        self.end = start;
         self.cache.clear(&shared.cache);
         self.lower_end(shared, start);
         self.transactions.first = None;
@@ -311,8 +321,10 @@ impl Inner {
         Ok(end)
     }
 
-    /// Removes the mark of damage. The log ends where it ends.
+    /// Removes the mark of damage. The present log end is accepted as complete.
     pub(crate) fn unmark(&mut self) {
-        (self.damaged, self.doubt, self.ends_whole) = (None, None, true);
+        self.damaged = None;
+        self.doubt = None;
+        self.ends_whole = true;
     }
 }

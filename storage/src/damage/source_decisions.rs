@@ -1,5 +1,5 @@
 //! Finds out how the source of an accepted loss has treated the transactions that are open before it. Replicas have
-//! different indexes and remains, so each would decide differently by itself.
+//! different indexes and damaged bytes, so each would decide differently by itself.
 //!
 //! The source's new markers are copied. For a transaction without one, its last batch before the loss is fetched:
 //!
@@ -16,24 +16,31 @@ use crate::producers::Producers;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_record::{BatchHeader, Offset, ProducerId};
 
+/// The source's treatment of the batches of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Treatment {
+pub(super) enum SourceDecision {
     Kept,
     Removed,
 }
 
-/// Transactions are identified by their last offset before the loss.
+/// The decisions that are known or still to be fetched. Transactions are identified by their last offset before the
+/// loss.
 #[derive(Debug, Default)]
-pub(super) struct Precedents {
+pub(super) struct SourceDecisions {
     wanted: BTreeSet<Offset>,
-    known: BTreeMap<Offset, Treatment>,
+    known: BTreeMap<Offset, SourceDecision>,
 }
 
-impl Precedents {
+impl SourceDecisions {
     /// Adds the open transactions that have records from `start` on.
     pub fn ask_about(&mut self, before: &Producers, start: Offset) {
-        let offsets = before.transactions.open().filter_map(|(_, producer)| last_offset(before, producer));
-        self.wanted.extend(offsets.filter(|offset| *offset >= start));
+        for (_, producer) in before.transactions.open() {
+            if let Some(offset) = last_offset(before, producer)
+                && offset >= start
+            {
+                self.wanted.insert(offset);
+            }
+        }
     }
 
     pub fn wanted(&self) -> Option<Offset> {
@@ -45,16 +52,17 @@ impl Precedents {
         self.wanted = self.wanted.split_off(&end);
     }
 
-    /// Takes an intact batch of the source.
-    pub fn take(&mut self, header: &BatchHeader) {
-        while let Some(offset) =
-            self.wanted().filter(|offset| (header.base_offset()..header.next_offset()).contains(offset))
+    /// Records the decisions that an intact batch of the source shows.
+    pub fn add_batch(&mut self, header: &BatchHeader) {
+        let offsets = header.base_offset()..header.next_offset();
+        while let Some(offset) = self.wanted()
+            && offsets.contains(&offset)
         {
             self.wanted.remove(&offset);
             if replaces_lost_records(header) {
-                self.known.insert(offset, Treatment::Removed);
+                self.known.insert(offset, SourceDecision::Removed);
             } else if header.count() > 0 {
-                self.known.insert(offset, Treatment::Kept);
+                self.known.insert(offset, SourceDecision::Kept);
             }
         }
     }
@@ -63,7 +71,7 @@ impl Precedents {
         self.known.is_empty()
     }
 
-    pub fn of(&self, before: &Producers, producer: ProducerId) -> Option<Treatment> {
+    pub fn of(&self, before: &Producers, producer: ProducerId) -> Option<SourceDecision> {
         self.known.get(&last_offset(before, producer)?).copied()
     }
 }
