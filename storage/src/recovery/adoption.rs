@@ -7,10 +7,10 @@
 //! the process dies before that entry is written, the follower loses what it has fetched since, and fetches it again.
 //!
 //! Logs with the journal do not adopt their segments after every crash. Adopted batches must be durable before they
-//! count, so almost every start under load would wait for a checkpoint.
+//! count as flushed, so almost every start under load would wait for a checkpoint.
 
 use super::files::BUFFER_BYTES;
-use super::replay::{RecoveringLog, Replay, lower, patiently};
+use super::replay::{RecoveringLog, Replay, lower_mark, retry_unreadable};
 use crate::disk::DiskFile;
 use crate::journal::Op;
 use crate::journal::format::Reference;
@@ -18,19 +18,21 @@ use crate::log::{Inner, StorageFault, open_segment};
 use crate::numbers;
 use crate::segment::{Scanner, Segment};
 use std::io::{self, IoSlice};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use strandline_record::{Offset, TopicPartition};
 
 impl Replay<'_> {
     /// Notes that entries of a log were lost, so that its files take their place.
     pub(super) fn open_gap(&self, log: &mut RecoveringLog) {
         log.has_gap = true;
-        log.broken |= !self.trusts_files || log.unread.is_some();
+        if !self.trusts_files || log.bad_appends.is_some() {
+            log.broken = true;
+        }
     }
 
     /// Adopts the batches of lost entries, if the next entry says where they end. The log is whole if its files lead there.
     pub(super) fn close_gap(&self, tp: TopicPartition, log: &mut RecoveringLog, next: &Op) -> io::Result<()> {
-        let arrives = match *next {
+        let reaches_entry = match *next {
             Op::Append { base, number, .. } | Op::Reference(Reference { base, number, .. }) => {
                 self.adopt(tp, log, number, Some(base))?;
                 let inner = log.log.lock();
@@ -47,13 +49,15 @@ impl Replay<'_> {
             Op::AdvanceStart { .. } | Op::Damage { .. } | Op::Create { .. } | Op::Delete => return Ok(()),
         };
         log.has_gap = false;
-        log.broken |= !arrives;
+        if !reaches_entry {
+            log.broken = true;
+        }
         Ok(())
     }
 
     /// Adopts the batches that the files hold beyond the checkpoint: those of all files below `number`, and
-    /// those of file `number` until the log ends at `until`. Each file continues the previous ones; one that
-    /// begins below their end proves a truncation.
+    /// those of file `number` until the log ends at `until`. Each file continues the earlier files; a file
+    /// that begins below their end proves a truncation.
     pub(super) fn adopt(
         &self,
         tp: TopicPartition,
@@ -61,24 +65,19 @@ impl Replay<'_> {
         number: u64,
         until: Option<Offset>,
     ) -> io::Result<()> {
-        if !(log.adopts || log.has_gap) || log.broken || log.unread.is_some() {
+        if !(log.adopts || log.has_gap) || log.broken || log.bad_appends.is_some() {
             return Ok(());
         }
         let owner = log.log.clone();
         let inner = &mut *owner.lock();
         loop {
             if let Some(active) = inner.active().copied() {
-                let until = (active.number == number).then_some(until).flatten();
-                if active.number < number || until.is_some() {
-                    let whole = self.adopt_batches(
-                        tp,
-                        inner,
-                        &active,
-                        log.files.segments.get(&(active.number, active.base)),
-                        until,
-                    )?;
+                let is_last = active.number == number;
+                let limit = if is_last { until } else { None };
+                if active.number < number || limit.is_some() {
+                    let is_whole = self.adopt_batches(tp, inner, log, &active, limit)?;
                     // A write that found no space leaves a torn tail, and the log continues in the next file.
-                    if !whole && (inner.damaged.is_some() || active.number == number) {
+                    if !is_whole && (inner.damaged.is_some() || is_last) {
                         return Ok(());
                     }
                 }
@@ -87,90 +86,108 @@ impl Replay<'_> {
             if next > number || next == number && until.is_none() {
                 return Ok(());
             }
-            // The first batch of a follower's empty log may begin before the log start.
-            let is_empty = inner.start == inner.end;
-            let follows =
-                |(base, _): &(Offset, u64)| (is_empty || inner.start <= *base) && *base <= inner.end;
-            match log.files.numbered(next).rfind(follows) {
-                Some((base, len)) => {
-                    if base < inner.end && !is_empty {
-                        match patiently(self.reads, || inner.cut(self.shared, tp, base)) {
-                            Ok(end) if end == base => {}
-                            Ok(_) => return Ok(()),
-                            Err(StorageFault::Damaged(from)) => {
-                                lower(&mut inner.damaged, from);
-                                log.broken = true;
-                                return Ok(());
-                            }
-                            Err(StorageFault::Full) => return Err(io::ErrorKind::StorageFull.into()),
-                            Err(StorageFault::Io(error) | StorageFault::Unreadable(_, error)) => {
-                                return Err(error);
-                            }
-                        }
-                    }
-                    // The first write to this file failed, or it was lost and is repeated from the journal. Its
-                    // name has shown a truncation all the same.
-                    if len == 0 && next == number {
-                        return Ok(());
-                    }
-                    inner.next_number = numbers::after(next);
-                    if len > 0 {
-                        inner.close_active(self.shared, tp);
-                        inner.segments.push_back(Segment::new(base, next, self.now_ms));
-                    }
-                }
-                None => {
-                    // Files without bytes are left over from a first write that failed.
-                    let longest = log.files.numbered(next).map(|(_, len)| len).max();
-                    if next >= number || longest != Some(0) {
-                        return Ok(());
-                    }
-                    inner.next_number = numbers::after(next);
-                }
+            if self.begin_next_file(tp, inner, log, next == number)?.is_break() {
+                return Ok(());
             }
+            assert!(next < inner.next_number, "files are adopted in the order of their numbers");
         }
     }
 
-    /// Adopts batches from one file. Returns whether the file was adopted to its end.
+    /// Continues the log in the file with its next number. Breaks if no such file continues it. `is_last`: no later file
+    /// is adopted.
+    fn begin_next_file(
+        &self,
+        tp: TopicPartition,
+        inner: &mut Inner,
+        log: &mut RecoveringLog,
+        is_last: bool,
+    ) -> io::Result<ControlFlow<()>> {
+        let number = inner.next_number;
+        // The first batch of a follower's empty log may begin before the log start.
+        let is_empty = inner.start == inner.end;
+        let file = log
+            .files
+            .numbered(number)
+            .rfind(|&(base, _)| (is_empty || inner.start <= base) && base <= inner.end);
+        let Some((base, len)) = file else {
+            // Files without bytes are left over from a first write that failed.
+            let longest = log.files.numbered(number).map(|(_, len)| len).max();
+            if is_last || longest != Some(0) {
+                return Ok(ControlFlow::Break(()));
+            }
+            inner.next_number = numbers::after(number);
+            return Ok(ControlFlow::Continue(()));
+        };
+        if base < inner.end && !is_empty {
+            match retry_unreadable(self.reads, || inner.cut(self.shared, tp, base)) {
+                Ok(end) if end == base => {}
+                Ok(_) => return Ok(ControlFlow::Break(())),
+                Err(StorageFault::Damaged(from)) => {
+                    lower_mark(&mut inner.damaged, from);
+                    log.broken = true;
+                    return Ok(ControlFlow::Break(()));
+                }
+                Err(StorageFault::Full) => return Err(io::ErrorKind::StorageFull.into()),
+                Err(StorageFault::Io(error) | StorageFault::Unreadable(_, error)) => return Err(error),
+            }
+        }
+        // The first write to this file failed, or it was lost and is repeated from the journal. Its name still proves
+        // the truncation.
+        if len == 0 && is_last {
+            return Ok(ControlFlow::Break(()));
+        }
+        inner.next_number = numbers::after(number);
+        if len > 0 {
+            inner.close_active(self.shared, tp);
+            inner.segments.push_back(Segment::new(base, number, self.now_ms));
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Adopts batches from the active segment's file. Returns whether the file was adopted to its end.
     fn adopt_batches(
         &self,
         tp: TopicPartition,
         inner: &mut Inner,
+        log: &RecoveringLog,
         active: &Segment,
-        len: Option<&u64>,
         until: Option<Offset>,
     ) -> io::Result<bool> {
-        let Some(len) = len.filter(|len| **len > active.bytes) else { return Ok(true) };
-        let Some(file) = self.read(|| open_segment(self.shared, tp, active))? else {
-            lose_end(inner);
+        let len = log.files.len_of(active);
+        if len <= active.bytes {
+            return Ok(true);
+        }
+        let Some(file) = self.retry_read(|| open_segment(self.shared, tp, active))? else {
+            mark_lost_end(inner);
             return Ok(false);
         };
         let expected = if active.bytes == 0 { active.base } else { inner.end };
-        let mut scanner = Scanner::new(&*file, active.bytes, *len, expected, true);
-        let mut whole = false;
+        let mut scanner = Scanner::new(&*file, active.bytes, len, expected, true);
+        let mut is_whole = false;
         while until.is_none_or(|until| inner.end < until) {
-            match self.read(|| scanner.next_batch())? {
-                Some(Some(Ok((_, header)))) if inner.check_continues(&[header]).is_ok() => {
+            let Some(scanned) = self.retry_read(|| scanner.next_batch())? else {
+                mark_lost_end(inner);
+                break;
+            };
+            match scanned {
+                Some(Ok((_, header))) if inner.check_continues(&[header]).is_ok() => {
                     inner.take_in(&header, self.now_ms)
                 }
-                Some(next) => {
-                    // Bytes that do not fit were torn by the crash.
-                    whole = next.is_none();
-                    break;
-                }
+                // Bytes that do not continue the log were torn by the crash.
+                Some(_) => break,
                 None => {
-                    lose_end(inner);
+                    is_whole = true;
                     break;
                 }
             }
         }
-        let taken = inner.active().map_or(active.bytes, |active| active.bytes);
-        if !self.write_again(&*file, active.bytes..taken)? {
-            lose_end(inner);
-            lower(&mut inner.damaged, active.end);
+        let adopted = inner.active().map_or(active.bytes, |active| active.bytes);
+        if !self.write_again(&*file, active.bytes..adopted)? {
+            mark_lost_end(inner);
+            lower_mark(&mut inner.damaged, active.end);
             return Ok(false);
         }
-        Ok(whole)
+        Ok(is_whole)
     }
 
     /// Writes a range of a file again with the same bytes, so that the next sync covers it. The previous process
@@ -181,7 +198,7 @@ impl Replay<'_> {
         let mut at = range.start;
         while at < range.end {
             let part = buffer.len().min((range.end - at) as usize);
-            if self.read(|| file.read_exact_at(&mut buffer[..part], at))?.is_none() {
+            if self.retry_read(|| file.read_exact_at(&mut buffer[..part], at))?.is_none() {
                 return Ok(false);
             }
             file.write_all_at(&[IoSlice::new(&buffer[..part])], at)?;
@@ -192,7 +209,7 @@ impl Replay<'_> {
 }
 
 /// Marks a log whose files may hold more records than could be read.
-pub(super) fn lose_end(inner: &mut Inner) {
-    lower(&mut inner.damaged, inner.end);
+pub(super) fn mark_lost_end(inner: &mut Inner) {
+    lower_mark(&mut inner.damaged, inner.end);
     inner.ends_whole = false;
 }

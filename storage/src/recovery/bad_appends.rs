@@ -5,7 +5,7 @@
 //!    batch headers, or the batches before and after it have the same epoch.
 //! 3. Otherwise the log ends there, unless a later entry cuts the append off.
 
-use super::replay::{RecoveringLog, Replay, patiently};
+use super::replay::{RecoveringLog, Replay, retry_unreadable};
 use crate::log::{Inner, StorageFault};
 use bytes::Bytes;
 use std::io;
@@ -30,29 +30,64 @@ pub(super) struct FoundAppend {
     pub intact: bool,
 }
 
+impl FoundAppend {
+    pub fn is_reference(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// The end offset, as the journal's table or the last batch of an intact reference states it.
+    pub fn known_end(&self) -> Option<Offset> {
+        if !self.is_reference() || !self.intact {
+            return self.end;
+        }
+        let (last, _) = BatchIter::new(&self.bytes).last()?.ok()?;
+        Some(last.next_offset())
+    }
+}
+
 /// Bad appends at the end of a log, whose offsets or epochs are unknown so far.
-pub(super) struct Unread {
-    /// The intact batches at the beginning of the first one, and the number of their file.
+pub(super) struct BadAppends {
+    /// Number of the file to which the first of them went.
     pub number: u64,
-    pub bytes: Bytes,
-    /// All of them, as long as the next intact append may explain them.
+    /// The intact batches at the beginning of that append.
+    pub intact_prefix: Bytes,
+    /// All of them, as long as the next intact append can show their offsets and epoch. Empty once it cannot.
     appends: Vec<FoundAppend>,
+}
+
+impl RecoveringLog {
+    /// Holds back an append whose offsets or epochs are unknown.
+    fn defer(&mut self, append: &FoundAppend) {
+        let bytes = if append.is_reference() { Bytes::new() } else { append.bytes.clone() };
+        let deferred = FoundAppend { bytes, ..*append };
+        if let Some(earlier) = &mut self.bad_appends {
+            if !earlier.appends.is_empty() {
+                earlier.appends.push(deferred);
+            }
+        } else {
+            let intact_prefix = intact_prefix(append.base, &append.bytes);
+            self.bad_appends =
+                Some(BadAppends { number: append.number, intact_prefix, appends: vec![deferred] });
+        }
+    }
 }
 
 impl Replay<'_> {
     /// Improves a bad payload with the segment's copy, which follows the earlier appends to its file.
-    pub(super) fn mend(&self, log: &RecoveringLog, append: &mut FoundAppend) -> io::Result<()> {
+    pub(super) fn merge_segment_copy(&self, log: &RecoveringLog, append: &mut FoundAppend) -> io::Result<()> {
         let FoundAppend { number, size, crc, .. } = *append;
-        let applied = log.log.lock().active().filter(|it| it.number == number).map_or(0, |it| it.bytes);
-        let waiting = log.unread.iter().flat_map(|unread| &unread.appends).filter(|it| it.number == number);
-        let position = applied + waiting.map(|it| it.size as u64).sum::<u64>();
+        let mut position = log.log.lock().active().filter(|it| it.number == number).map_or(0, |it| it.bytes);
+        if let Some(bad) = &log.bad_appends {
+            position +=
+                bad.appends.iter().filter(|it| it.number == number).map(|it| it.size as u64).sum::<u64>();
+        }
         let (copy, intact) = self.read_copy(log, number, position, size, crc)?;
         append.bytes = if intact { copy } else { merge(append.base, &append.bytes, &copy) };
         append.intact = append.bytes.len() == size && crc32c(&append.bytes) == crc;
         Ok(())
     }
 
-    /// Applies an append that is bad, or follows bad ones.
+    /// Applies an append that is bad, or follows bad appends.
     pub(super) fn append_around_damage(
         &mut self,
         inner: &mut Inner,
@@ -60,27 +95,19 @@ impl Replay<'_> {
         log: &mut RecoveringLog,
         append: &FoundAppend,
     ) -> Result<(), StorageFault> {
-        self.reconsidered = true;
+        self.damage_changed = true;
         let Some(headers) = certain_headers(append) else {
-            let is_first = log.unread.is_none();
-            let unread = log.unread.get_or_insert_with(|| Unread {
-                number: append.number,
-                bytes: readable_beginning(append.base, &append.bytes),
-                appends: Vec::new(),
-            });
-            if is_first || !unread.appends.is_empty() {
-                let bytes = if append.end.is_some() { append.bytes.clone() } else { Bytes::new() };
-                unread.appends.push(FoundAppend { bytes, ..*append });
-            }
+            log.defer(append);
             return Ok(self.keep_payload(tp, log, append)?);
         };
-        if let Some(unread) = &mut log.unread {
-            let bad = std::mem::take(&mut unread.appends);
+        if let Some(earlier) = &mut log.bad_appends {
+            let bad = std::mem::take(&mut earlier.appends);
             let epoch = headers[0].leader_epoch();
             if bad.is_empty() || inner.epochs.last().unwrap_or(LeaderEpoch(0)) != epoch {
                 return Ok(self.keep_payload(tp, log, append)?);
             }
-            log.unread = None;
+            // The batches before and after them have the same epoch. Each ends where the next append begins.
+            log.bad_appends = None;
             for (bad, next) in bad.iter().zip(bad[1..].iter().chain([append])) {
                 self.append_range(inner, log, bad, bad.base..next.base, epoch)?;
             }
@@ -122,18 +149,19 @@ impl Replay<'_> {
         }
         tracing::error!(log = %tp, from = %offsets.start, to = %offsets.end, "no intact copy of an append was found");
         self.continue_in(inner, tp, log, bad.number, offsets.start)?;
-        if bad.end.is_some() && bad.bytes.len() == bad.size {
+        if !bad.is_reference() && bad.bytes.len() == bad.size {
             log.buffer.extend_from_slice(&bad.bytes);
             self.buffered += bad.size;
         } else {
-            // The file keeps what it has there, and the next checkpoint must accept a hole.
+            // The file keeps its bytes there, and the next checkpoint must accept a hole.
             self.write_buffer_of(inner, tp, log)?;
             self.shared.files.forget(&(tp, bad.number));
         }
         let segment = inner.segments.back_mut().expect("the log continues in it");
-        (segment.bytes, segment.end) = (bytes.end, offsets.end);
+        segment.bytes = bytes.end;
+        segment.end = offsets.end;
         segment.newest_append_ms = segment.newest_append_ms.max(self.now_ms);
-        // The timestamps are unknown, and retention must not take these records for older than they are.
+        // The timestamps are unknown, and retention must not delete these records too early.
         segment.max_timestamp = segment.max_timestamp.max(self.now_ms);
         inner.epochs.assign(epoch, offsets.start);
         inner.end = offsets.end;
@@ -141,9 +169,9 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Cuts a log with an unreadable append at `end`, as its next entries say. If everything before `end` is readable,
-    /// nothing is missing now. Otherwise the log stays as it is.
-    pub(super) fn cut_unread(
+    /// Replays a truncation to `end` that follows bad appends. If all records before `end` are intact, nothing is
+    /// missing afterwards. Otherwise the log stays as it is.
+    pub(super) fn truncate_bad_appends(
         &mut self,
         inner: &mut Inner,
         tp: TopicPartition,
@@ -151,29 +179,30 @@ impl Replay<'_> {
         end: Offset,
         next_number: u64,
     ) -> Result<(), StorageFault> {
-        let Some(Unread { number, bytes, appends }) = &mut log.unread else { return Ok(()) };
+        let bad = log.bad_appends.as_mut().expect("the caller has found bad appends");
         // Later appends do not continue these.
-        appends.clear();
+        bad.appends.clear();
         let end = end.max(inner.start);
         let mut known = inner.end;
         let mut size = 0;
-        for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
+        for (header, batch) in BatchIter::new(&bad.intact_prefix).map_while(Result::ok) {
             if header.next_offset() > end {
                 break;
             }
-            (known, size) = (header.next_offset(), size + batch.len());
+            known = header.next_offset();
+            size += batch.len();
         }
         if known < end || inner.damaged.is_some_and(|from| from.max(inner.start) < end) {
             return Ok(());
         }
-        let number = *number;
-        let bytes = bytes.slice(..size);
-        log.unread = None;
+        let number = bad.number;
+        let bytes = bad.intact_prefix.slice(..size);
+        log.bad_appends = None;
         if size > 0 {
             self.append(inner, tp, log, number, &bytes)?;
             self.write_buffer_of(inner, tp, log)?;
         }
-        patiently(self.reads, || inner.repair_from(self.shared, tp, end))?;
+        retry_unreadable(self.reads, || inner.repair_from(self.shared, tp, end))?;
         inner.next_number = inner.next_number.max(next_number);
         Ok(())
     }
@@ -183,15 +212,24 @@ fn is_valid(batch: &[u8]) -> bool {
     validate_batch(batch, BatchLimits::log(usize::MAX)).is_ok()
 }
 
+/// Returns the batch at position `at` of `bytes`, if there is one with this base offset. It may be damaged.
+fn batch_at(bytes: &[u8], at: usize, base: Offset) -> Option<(BatchHeader, &[u8])> {
+    let (header, batch) = BatchIter::new(bytes.get(at..)?).next()?.ok()?;
+    if header.base_offset() == base { Some((header, batch)) } else { None }
+}
+
 /// Takes each batch from the copy in which it is intact. Where neither has a header, the rest is the segment's.
 fn merge(base: Offset, journal: &[u8], segment: &[u8]) -> Bytes {
     let mut merged = Vec::with_capacity(journal.len());
     let mut next = base;
     loop {
-        let at = merged.len();
-        let batches = [segment, journal].map(|copy| BatchIter::new(copy.get(at..)?).next()?.ok());
-        let fitting = batches.into_iter().flatten().filter(|(header, _)| header.base_offset() == next);
-        let Some((header, batch)) = fitting.max_by_key(|(_, batch)| is_valid(batch)) else { break };
+        let mut chosen = batch_at(journal, merged.len(), next);
+        if let Some((header, batch)) = batch_at(segment, merged.len(), next)
+            && chosen.is_none_or(|(_, in_journal)| is_valid(batch) && !is_valid(in_journal))
+        {
+            chosen = Some((header, batch));
+        }
+        let Some((header, batch)) = chosen else { break };
         merged.extend_from_slice(batch);
         next = header.next_offset();
     }
@@ -210,29 +248,40 @@ fn certain_headers(append: &FoundAppend) -> Option<Vec<BatchHeader>> {
     let mut error = 0u32;
     let mut next = append.base;
     for batch in BatchIter::new(&append.bytes) {
-        let (header, batch) = batch.ok().filter(|(header, _)| header.base_offset() == next)?;
+        let (header, batch) = batch.ok()?;
+        if header.base_offset() != next {
+            return None;
+        }
         // A CRC is linear: its error at the end of a batch is undone by the same change of the next four bytes.
-        corrected[at..].iter_mut().zip(error.to_le_bytes()).for_each(|(byte, change)| *byte ^= change);
+        for (byte, change) in corrected[at..].iter_mut().zip(error.to_le_bytes()) {
+            *byte ^= change;
+        }
         error = crc32c(&batch[CHECKED_FROM..]) ^ header.crc();
-        (at, next) = (at + batch.len(), header.next_offset());
+        at += batch.len();
+        next = header.next_offset();
         headers.push(header);
     }
     // No batch follows the last one to confirm its end.
     let last = headers.last()?;
     let counts_agree = i64::from(last.count()) == i64::from(last.last_offset_delta()) + 1;
-    let ends_right = append.end.map_or(error == 0 || counts_agree, |end| end == next);
-    (at == append.size && ends_right && crc32c(&corrected) ^ error == append.crc).then_some(headers)
+    let is_end_certain = match append.end {
+        Some(end) => end == next,
+        None => error == 0 || counts_agree,
+    };
+    let is_certain = at == append.size && is_end_certain && crc32c(&corrected) ^ error == append.crc;
+    if is_certain { Some(headers) } else { None }
 }
 
 /// Returns the batches before the first damaged one. If all seem intact, the damage is in a field without a
 /// checksum, and it may be in any of them.
-fn readable_beginning(base: Offset, bytes: &Bytes) -> Bytes {
+fn intact_prefix(base: Offset, bytes: &Bytes) -> Bytes {
     let mut next = base;
     let mut size = 0;
     for batch in BatchIter::new(bytes) {
         match batch {
             Ok((header, batch)) if header.base_offset() == next && is_valid(batch) => {
-                (next, size) = (header.next_offset(), size + batch.len());
+                next = header.next_offset();
+                size += batch.len();
             }
             _ => return bytes.slice(..size),
         }

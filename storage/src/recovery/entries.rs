@@ -1,7 +1,7 @@
 //! Applies one entry of the journal to the log that is being restored.
 
 use super::bad_appends::FoundAppend;
-use super::replay::{RecoveringLog, Replay, lower, patiently};
+use super::replay::{RecoveringLog, Replay, lower_mark, retry_unreadable};
 use crate::journal::format::Reference;
 use crate::journal::reader::ReadEntry;
 use crate::journal::{Op, Seq};
@@ -11,11 +11,11 @@ use crate::segment::index_name;
 use crate::shared::Garbage;
 use std::io;
 use std::sync::Arc;
-use strandline_record::{BatchIter, Offset, TopicPartition};
+use strandline_record::{Offset, TopicPartition};
 
 impl Replay<'_> {
     /// Whether the checkpoint covers an entry.
-    pub(super) fn is_known(&self, read: &ReadEntry) -> bool {
+    pub(super) fn is_checkpointed(&self, read: &ReadEntry) -> bool {
         match self.logs.get(&read.entry.tp) {
             Some(log) => read.entry.seq <= log.log.lock().applied_seq.get(),
             // The checkpoint does not list the log: it was created and deleted before.
@@ -26,26 +26,29 @@ impl Replay<'_> {
     pub(super) fn replay(&mut self, read: &ReadEntry) -> io::Result<()> {
         let entry = &read.entry;
         let tp = read.entry.tp;
-        if self.is_known(read) || self.torn.contains(&tp) {
+        if self.is_checkpointed(read) || self.torn.contains(&tp) {
             return Ok(());
         }
-        match (&entry.op, self.logs.contains_key(&tp)) {
-            (Op::Create { start, next_number }, _) => self.create(tp, entry.seq, *start, *next_number)?,
-            (Op::Delete, true) => self.delete(tp),
-            (Op::Delete, false) => return Ok(()),
-            // The log was deleted before the checkpoint, which covers its earlier entries; this one is a remainder.
-            (_, false) if self.unexplained == 0 => return Ok(()),
-            (_, exists) => {
+        let exists = self.logs.contains_key(&tp);
+        match entry.op {
+            Op::Create { start, next_number } => self.create(tp, entry.seq, start, next_number)?,
+            Op::Delete if exists => self.delete(tp),
+            Op::Delete => return Ok(()),
+            // The log was deleted before the checkpoint, which covers its earlier entries.
+            _ if !exists && self.unattributed_entries == 0 => return Ok(()),
+            _ => {
                 if !exists {
                     self.create_from_files(tp)?;
                 }
-                let mut log = self.logs.remove(&tp).expect("it was just seen");
+                let mut log = self.logs.remove(&tp).expect("the log exists or was just created");
                 let applied = self.apply(tp, &mut log, read);
                 self.logs.insert(tp, log);
                 applied?;
             }
         }
-        self.report.replayed += u64::from(!self.torn.contains(&tp));
+        if !self.torn.contains(&tp) {
+            self.report.replayed += 1;
+        }
         Ok(())
     }
 
@@ -53,7 +56,7 @@ impl Replay<'_> {
     pub(super) fn create_from_files(&mut self, tp: TopicPartition) -> io::Result<()> {
         let first = self.first_new_file(tp).unwrap_or(self.shared.next_number()).max(1);
         self.create(tp, 0, Offset::ZERO, first)?;
-        self.logs.get_mut(&tp).expect("it was just created").uncertain = true;
+        self.logs.get_mut(&tp).expect("it was just created").may_lack_entries = true;
         Ok(())
     }
 
@@ -135,30 +138,31 @@ impl Replay<'_> {
             _ => return Ok(None),
         };
         if log.adopts {
-            let last = BatchIter::new(&append.bytes).last().and_then(Result::ok).filter(|_| append.intact);
-            let end = append.end.or(last.map(|(header, _)| header.next_offset()));
+            let end = append.known_end();
             self.adopt(tp, log, append.number, Some(end.unwrap_or(append.base)))?;
             if !append.intact && !log.broken && end.is_some_and(|end| end <= log.log.log_end()) {
                 return Ok(None);
             }
         }
-        if !append.intact && append.end.is_some() && !log.broken {
-            self.mend(log, &mut append)?;
+        if !append.intact && !append.is_reference() && !log.broken {
+            self.merge_segment_copy(log, &mut append)?;
         }
         Ok(Some(append))
     }
 
     /// Applies an entry that is newer than the last applied one.
     fn apply(&mut self, tp: TopicPartition, log: &mut RecoveringLog, read: &ReadEntry) -> io::Result<()> {
-        let shared = self.shared;
         let entry = &read.entry;
         if entry.prev != log.log.lock().applied_seq.get() {
-            // Without a lost entry, nothing explains the break.
-            log.broken |= self.unexplained == 0;
-            self.unexplained = self.unexplained.saturating_sub(1);
+            if self.unattributed_entries > 0 {
+                self.unattributed_entries -= 1;
+            } else {
+                // No lost entry explains the break in the log's chain.
+                log.broken = true;
+            }
             self.open_gap(log);
         }
-        log.uncertain = false;
+        log.may_lack_entries = false;
         if log.adopts || log.has_gap || !matches!(entry.op, Op::Append { .. } | Op::Reference(_)) {
             self.write_buffer(tp, log)?;
         }
@@ -170,85 +174,114 @@ impl Replay<'_> {
             self.torn.insert(tp);
             return Ok(());
         }
-        match &entry.op {
-            Op::AdvanceStart { .. } if log.has_gap => {}
+        self.adopt_before(tp, log, &entry.op)?;
+        let owner = log.log.clone();
+        let inner = &mut *owner.lock();
+        inner.applied_seq = Seq::Known(entry.seq);
+        let applied = match &append {
+            Some(append) => self.apply_append(inner, tp, log, append),
+            None => self.apply_other(inner, tp, log, &entry.op),
+        };
+        log.note_outcome(inner, applied)?;
+        if log.broken
+            && let Some(append) = &append
+        {
+            self.keep_payload(tp, log, append)?;
+        }
+        Ok(())
+    }
+
+    /// Adopts the batches that were appended before an operation that removes records.
+    fn adopt_before(&self, tp: TopicPartition, log: &mut RecoveringLog, op: &Op) -> io::Result<()> {
+        match *op {
+            Op::AdvanceStart { .. } if log.has_gap => Ok(()),
             Op::AdvanceStart { start, next_number } => {
                 // With the batch at `start`, if there is one. Otherwise its file would seem to hold only deleted
                 // records, and be dropped with all that follows.
                 let until = Offset(start.0.saturating_add(1));
-                self.adopt(tp, log, numbers::before(*next_number), Some(until))?;
+                self.adopt(tp, log, numbers::before(next_number), Some(until))
             }
             Op::Reset { next_number, .. }
             | Op::Truncate { next_number, .. }
-            | Op::Repair { next_number, .. } => {
-                self.adopt(tp, log, *next_number, None)?;
+            | Op::Repair { next_number, .. } => self.adopt(tp, log, next_number, None),
+            Op::Create { .. } | Op::Delete | Op::Damage { .. } | Op::Append { .. } | Op::Reference(_) => {
+                Ok(())
             }
-            Op::Create { .. } | Op::Delete | Op::Damage { .. } | Op::Append { .. } | Op::Reference(_) => {}
         }
-        let owner = log.log.clone();
-        let inner = &mut *owner.lock();
-        inner.applied_seq = Seq::Known(entry.seq);
-        let done = match &entry.op {
+    }
+
+    fn apply_append(
+        &mut self,
+        inner: &mut Inner,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+        append: &FoundAppend,
+    ) -> Result<(), StorageFault> {
+        if log.broken {
+            Ok(())
+        } else if append.intact && log.bad_appends.is_none() {
+            self.append(inner, tp, log, append.number, &append.bytes)
+        } else {
+            self.append_around_damage(inner, tp, log, append)
+        }
+    }
+
+    /// Applies an operation that adds no batch.
+    fn apply_other(
+        &mut self,
+        inner: &mut Inner,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+        op: &Op,
+    ) -> Result<(), StorageFault> {
+        let shared = self.shared;
+        match *op {
+            Op::Create { .. } | Op::Delete | Op::Append { .. } | Op::Reference(_) => {}
             // A reset discards everything before it, damaged or not.
             Op::Reset { start, next_number } => {
-                inner.reset(shared, tp, *start);
-                inner.next_number = inner.next_number.max(*next_number);
-                (log.broken, log.unread, log.later_start) = (false, None, Offset::ZERO);
-                Ok(())
+                inner.reset(shared, tp, start);
+                inner.next_number = inner.next_number.max(next_number);
+                log.broken = false;
+                log.bad_appends = None;
+                log.later_start = Offset::ZERO;
             }
-            Op::Damage { from } => {
-                lower(&mut inner.damaged, *from);
-                Ok(())
+            Op::Damage { from } => lower_mark(&mut inner.damaged, from),
+            _ if log.broken => {}
+            Op::Truncate { end, next_number } | Op::Repair { end, next_number }
+                if log.bad_appends.is_some() =>
+            {
+                self.truncate_bad_appends(inner, tp, log, end, next_number)?;
             }
-            Op::Append { .. } | Op::Reference(_) => match &append {
-                None => Ok(()),
-                Some(_) if log.broken => Ok(()),
-                Some(append) if append.intact && log.unread.is_none() => {
-                    self.append(inner, tp, log, append.number, &append.bytes)
+            Op::Truncate { end, next_number } => {
+                inner.next_number = inner.next_number.max(next_number);
+                let end = end.max(inner.start);
+                if end < inner.end {
+                    retry_unreadable(self.reads, || inner.cut(shared, tp, end))?;
                 }
-                Some(append) => self.append_around_damage(inner, tp, log, append),
-            },
-            _ if log.broken => Ok(()),
-            Op::AdvanceStart { start, .. } if log.has_gap || log.unread.is_some() => {
-                log.later_start = *start;
-                Ok(())
             }
-            Op::Truncate { end, next_number } | Op::Repair { end, next_number } if log.unread.is_some() => {
-                self.cut_unread(inner, tp, log, *end, *next_number)
+            Op::Repair { end, next_number } => {
+                inner.next_number = inner.next_number.max(next_number);
+                retry_unreadable(self.reads, || inner.repair_from(shared, tp, end))?;
             }
-            Op::Truncate { end, next_number } | Op::Repair { end, next_number } => {
-                let end = (*end).max(inner.start);
-                let repair = matches!(entry.op, Op::Repair { .. });
-                let cut = patiently(self.reads, || match repair {
-                    true => inner.repair_from(shared, tp, end).map(|_| ()),
-                    false if end < inner.end => inner.cut(shared, tp, end).map(|_| ()),
-                    false => Ok(()),
-                });
-                inner.next_number = inner.next_number.max(*next_number);
-                cut
+            Op::AdvanceStart { start, .. } if log.has_gap || log.bad_appends.is_some() => {
+                log.later_start = start
             }
             Op::AdvanceStart { start, next_number } => {
-                if inner.start < *start && *start <= inner.end {
-                    inner.advance_start(shared, tp, *start);
-                } else if *start > inner.end && log.adopts {
+                if inner.start < start && start <= inner.end {
+                    inner.advance_start(shared, tp, start);
+                } else if start > inner.end && log.adopts {
                     // The records up to `start` were not synced, and they were going to be deleted anyway.
                     // Unlike a reset this leaves no gap in the file numbers, because the log continued in the
                     // file of the entry's next number.
-                    let next_number = inner.next_number.max(*next_number);
-                    inner.reset(shared, tp, *start);
+                    let next_number = inner.next_number.max(next_number);
+                    inner.reset(shared, tp, start);
                     inner.next_number = next_number;
-                } else if *start > inner.end {
+                } else if start > inner.end {
                     log.broken = true;
                 }
-                Ok(())
             }
-            Op::Create { .. } | Op::Delete => Ok(()),
-        };
-        log.note_outcome(inner, done)?;
-        match &append {
-            Some(append) if log.broken => self.keep_payload(tp, log, append),
-            _ => Ok(()),
         }
+        Ok(())
     }
 }
 
@@ -263,7 +296,7 @@ impl RecoveringLog {
             Ok(()) => Ok(()),
             Err(StorageFault::Damaged(from)) => {
                 let from = from.max(inner.start).min(inner.end);
-                lower(&mut inner.damaged, from);
+                lower_mark(&mut inner.damaged, from);
                 self.broken = true;
                 Ok(())
             }

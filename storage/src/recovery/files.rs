@@ -6,10 +6,19 @@ use crate::log::{Inner, LeftOver, StorageFault, open_segment, segment_path, unre
 use crate::segment::{Segment, log_dir};
 use bytes::Bytes;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 use strandline_record::{BatchHeader, BatchIter, Offset, TopicPartition, crc32c};
 
 /// Size at which a log's buffer is written to its file.
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
+
+/// Outcome of a write or a truncation of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileChange {
+    Done,
+    /// It changes a part of a page that stays unreadable.
+    PageUnreadable,
+}
 
 impl Replay<'_> {
     pub(super) fn remove(&self, tp: TopicPartition, name: &str) -> io::Result<()> {
@@ -20,7 +29,7 @@ impl Replay<'_> {
     }
 
     /// Repeats a failed read for a while. `None`: the device does not return the bytes.
-    pub(super) fn read<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
+    pub(super) fn retry_read<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
         match self.reads.repeat(read) {
             Err(error) if is_device_error(&error) => {
                 tracing::error!(%error, "a part of a log is unreadable");
@@ -30,21 +39,28 @@ impl Replay<'_> {
         }
     }
 
-    /// Changes a part of a file with these ends. The system first reads the pages that they divide. `None`: such a page stays
-    /// unreadable.
-    pub(super) fn change(
+    /// Runs `change`, which changes `file` between the positions `ends`. The kernel first reads the pages that they
+    /// divide. If such a read is the reason for a failure, the change is repeated for a while.
+    pub(super) fn change_file(
         &self,
         file: &dyn DiskFile,
         ends: &[u64],
         change: impl Fn() -> io::Result<()>,
-    ) -> io::Result<Option<()>> {
-        let changed = self.read(|| match change() {
-            Err(error) => {
-                ends.iter().find_map(|end| unreadable_page(file, *end, &error)).map_or(Ok(Err(error)), Err)
+    ) -> io::Result<FileChange> {
+        let attempt = self.retry_read(|| {
+            let changed = change();
+            if let Err(error) = &changed {
+                for end in ends {
+                    if let Some(read_error) = unreadable_page(file, *end, error) {
+                        return Err(read_error);
+                    }
+                }
             }
-            Ok(()) => Ok(Ok(())),
+            Ok(changed)
         })?;
-        changed.transpose()
+        let Some(changed) = attempt else { return Ok(FileChange::PageUnreadable) };
+        changed?;
+        Ok(FileChange::Done)
     }
 
     /// Reads as much of an append as file `number` has from `position` on. Returns it, and whether it has this size and
@@ -59,10 +75,10 @@ impl Replay<'_> {
     ) -> io::Result<(Bytes, bool)> {
         let tp = log.log.topic_partition();
         let mut found = Bytes::new();
-        // Of two files with this number, the other one has other bytes.
+        // If two files have this number, the checksum identifies the right one.
         for (first, len) in log.files.numbered(number).filter(|(_, len)| *len > position) {
             let segment = Segment::new(first, number, self.now_ms);
-            let file = match self.read(|| open_segment(self.shared, tp, &segment)) {
+            let file = match self.retry_read(|| open_segment(self.shared, tp, &segment)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 file => file?,
             };
@@ -75,12 +91,13 @@ impl Replay<'_> {
                 return Ok((bytes.into(), true));
             }
             found = bytes.into();
-            // The cache knows a file by its number.
+            // The cache of open files identifies a file by its number alone.
             self.shared.files.forget(&(tp, number));
         }
         Ok((found, false))
     }
 
+    /// Replays intact batches that went to file `number`.
     pub(super) fn append(
         &mut self,
         inner: &mut Inner,
@@ -113,7 +130,9 @@ impl Replay<'_> {
             return Err(StorageFault::Damaged(inner.end));
         }
         self.continue_in(inner, tp, log, number, headers[0].base_offset())?;
-        headers.iter().for_each(|header| inner.take_in(header, self.now_ms));
+        for header in &headers {
+            inner.take_in(header, self.now_ms);
+        }
         log.buffer.extend_from_slice(&bytes[skip..]);
         self.buffered += bytes.len() - skip;
         if log.buffer.len() >= BUFFER_BYTES {
@@ -139,8 +158,9 @@ impl Replay<'_> {
         }
         self.write_buffer_of(inner, tp, log)?;
         inner.next_number = number;
-        // Later entries may need the file's bytes. Those written until then are the same.
-        inner.begin_segment(self.shared, tp, base, self.now_ms, LeftOver::Keep).map(|_| ())
+        // Later entries may need the file's bytes. The replay only overwrites them with the same bytes.
+        inner.begin_segment(self.shared, tp, base, self.now_ms, LeftOver::Keep)?;
+        Ok(())
     }
 
     pub(super) fn write_buffer(&mut self, tp: TopicPartition, log: &mut RecoveringLog) -> io::Result<()> {
@@ -158,25 +178,14 @@ impl Replay<'_> {
         if log.buffer.is_empty() {
             return Ok(());
         }
-        let active = *inner.active().expect("what is buffered belongs to it");
-        let key = (tp, active.number);
-        let path = segment_path(self.shared, tp, &active);
+        let active = *inner.active().expect("the buffer belongs to the active segment");
         let position = active.bytes - log.buffer.len() as u64;
         let mut bytes = std::mem::take(&mut log.buffer);
         self.buffered -= bytes.len();
-        // The file may be missing or short. It then gets a hole, which is a damaged range already.
-        let disk = &*self.shared.disk;
-        let mode = OpenMode::ReadWriteCreate;
-        let open = || self.shared.files.get_to_write(disk, key, || path.clone(), mode, position);
-        let file = match open() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                disk.create_dir_all(&log_dir(&self.shared.root, tp))?;
-                open()?
-            }
-            file => file?,
-        };
-        let write = |bytes: &[u8], at| file.write_all_at(&[IoSlice::new(bytes)], at);
-        if self.change(&*file, &[position, active.bytes], || write(&bytes, position))?.is_some() {
+        let file = self.open_to_write(tp, &active, position)?;
+        let written =
+            self.change_file(&*file, &[position, active.bytes], || write_at(&*file, &bytes, position))?;
+        if written == FileChange::Done {
             return Ok(());
         }
         // Only a write of a whole page replaces an unreadable one.
@@ -186,26 +195,54 @@ impl Replay<'_> {
         self.reads.read_around(&*file, &mut bytes[size..], active.bytes)?;
         let len = log.files.segments.entry((active.number, active.base)).or_default();
         *len = padded.max(*len);
-        if self.change(&*file, &[position], || write(&bytes, position))?.is_none() {
+        let written = self.change_file(&*file, &[position], || write_at(&*file, &bytes, position))?;
+        if written == FileChange::PageUnreadable {
             // The first page has earlier bytes too, which the device may yet return.
             let next_page = position.next_multiple_of(BLOCK as u64);
-            write(&bytes[(next_page - position) as usize..], next_page)?;
+            write_at(&*file, &bytes[(next_page - position) as usize..], next_page)?;
             // The next checkpoint must not expect all bytes in the file.
-            self.shared.files.forget(&key);
-            suspect(inner, &active);
+            self.shared.files.forget(&(tp, active.number));
+            suspect_segment(inner, &active);
         }
         Ok(())
     }
 
+    /// Opens a segment's file to write at `position`. The file may be missing or short. It then gets a hole, which is a
+    /// damaged range already.
+    fn open_to_write(
+        &self,
+        tp: TopicPartition,
+        segment: &Segment,
+        position: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let disk = &*self.shared.disk;
+        let key = (tp, segment.number);
+        let path = segment_path(self.shared, tp, segment);
+        let mode = OpenMode::ReadWriteCreate;
+        match self.shared.files.get_to_write(disk, key, || path.clone(), mode, position) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                disk.create_dir_all(&log_dir(&self.shared.root, tp))?;
+                self.shared.files.get_to_write(disk, key, || path.clone(), mode, position)
+            }
+            opened => opened,
+        }
+    }
+
     pub(super) fn write_buffers(&mut self) -> io::Result<()> {
         let mut logs = std::mem::take(&mut self.logs);
-        let written = logs.iter_mut().try_for_each(|(tp, log)| self.write_buffer(*tp, log));
+        for (tp, log) in &mut logs {
+            self.write_buffer(*tp, log)?;
+        }
         self.logs = logs;
-        written
+        Ok(())
     }
 }
 
-/// Notes a segment as damaged. Reading it at the end of the replay shows which part is.
-pub(super) fn suspect(inner: &mut Inner, segment: &Segment) {
+fn write_at(file: &dyn DiskFile, bytes: &[u8], position: u64) -> io::Result<()> {
+    file.write_all_at(&[IoSlice::new(bytes)], position)
+}
+
+/// Notes a whole segment as damaged. It is read at the end of the replay, which narrows the damaged range.
+pub(super) fn suspect_segment(inner: &mut Inner, segment: &Segment) {
     inner.note_damaged_range(segment.number, segment.base..segment.end, 0..segment.bytes);
 }

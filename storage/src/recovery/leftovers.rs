@@ -1,5 +1,5 @@
-//! Disposes of the bytes that are no part of a log after the replay. Those of a whole log were never acknowledged, and are
-//! dropped. Those of a log with a lost end may be the only copy, and are kept in `orphaned/`:
+//! Disposes of the bytes that belong to no log after the replay. If their log is whole, they were never acknowledged,
+//! and are dropped. If it has lost its end, they may be the only copy, and are kept in `orphaned/`:
 //!
 //! ```text
 //!   <base>-<number>.log       a segment after the log end
@@ -8,7 +8,7 @@
 //! ```
 
 use super::bad_appends::FoundAppend;
-use super::files::{BUFFER_BYTES, suspect};
+use super::files::{BUFFER_BYTES, FileChange, suspect_segment};
 use super::replay::{RecoveringLog, Replay};
 use crate::checkpoint::orphaned_dir;
 use crate::disk::OpenMode;
@@ -32,29 +32,33 @@ impl Replay<'_> {
         log: &RecoveringLog,
     ) -> io::Result<()> {
         let Some(active) = inner.active().copied() else { return Ok(()) };
-        let len = log.files.segments.get(&(active.number, active.base)).copied().unwrap_or(0);
+        let len = log.files.len_of(&active);
         if len <= active.bytes {
             return Ok(());
         }
-        match self.read(|| open_segment(self.shared, tp, &active))? {
-            Some(file) if !inner.ends_whole => {
+        match self.retry_read(|| open_segment(self.shared, tp, &active))? {
+            Some(file) if inner.ends_whole => {
+                let truncated = self.change_file(&*file, &[active.bytes], || file.set_len(active.bytes))?;
+                if truncated == FileChange::Done {
+                    return Ok(());
+                }
+                suspect_segment(inner, &active);
+            }
+            Some(file) => {
                 let path = self.orphan_path(tp, active.end, active.number, "rest")?;
                 let mut buffer = vec![0; BUFFER_BYTES];
-                (active.bytes..len).step_by(BUFFER_BYTES).try_for_each(|at| {
+                for at in (active.bytes..len).step_by(BUFFER_BYTES) {
                     let read = self.reads.read_around(&*file, &mut buffer, at)?;
-                    self.add_to(&path, &buffer[..read.filled])
-                })?;
+                    self.add_to(&path, &buffer[..read.filled])?;
+                }
             }
-            Some(file) if self.change(&*file, &[active.bytes], || file.set_len(active.bytes))?.is_some() => {
-                return Ok(());
-            }
-            _ => suspect(inner, &active),
+            None => suspect_segment(inner, &active),
         }
         inner.close_active(self.shared, tp);
         Ok(())
     }
 
-    /// Has the files that the log does not list removed or set aside, after the next checkpoint.
+    /// Schedules the files that the log does not list for removal or for `orphaned/`, after the next checkpoint.
     pub(super) fn dispose_of_files(
         &mut self,
         inner: &mut Inner,
@@ -84,7 +88,7 @@ impl Replay<'_> {
         self.remove_keys(tp, std::mem::take(&mut log.files.keys))
     }
 
-    /// Disposes of the outputs of compaction and repair that no checkpoint lists, once the log has what it lacks from them.
+    /// Repairs the log from the outputs of compaction and repair that no checkpoint lists, and disposes of them.
     pub(super) fn dispose_of_outputs(&mut self, log: &RecoveringLog, files: Vec<Segment>) -> io::Result<()> {
         let tp = log.log.topic_partition();
         let mut inner = log.log.lock();
@@ -111,7 +115,7 @@ impl Replay<'_> {
         drop(inner);
         for (file, is_kept) in sources {
             if !is_kept {
-                log.log.use_up(file);
+                log.log.dispose_of_unlisted(file);
                 continue;
             }
             if let Err(error) = log.log.repair_from_unlisted(&file) {
@@ -119,7 +123,10 @@ impl Replay<'_> {
             }
             self.orphans.entry(tp).or_default().push(file);
         }
-        self.shared.take_write_failure().map_or(Ok(()), Err)
+        match self.shared.take_write_failure() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Keeps a payload that is not applied, because the next checkpoint frees the journal. That checkpoint syncs it first.
@@ -129,7 +136,7 @@ impl Replay<'_> {
         log: &mut RecoveringLog,
         append: &FoundAppend,
     ) -> io::Result<()> {
-        if append.end.is_none() {
+        if append.is_reference() {
             return Ok(());
         }
         let path = match log.kept_payloads.take() {

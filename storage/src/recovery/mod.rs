@@ -11,7 +11,7 @@
 //! The new checkpoint syncs the whole file system, which may take seconds. The store is usable before that,
 //! as between any two checkpoints: the replayed entries stay in the journal, are durable there, and are
 //! replayed again, together with new ones, if the process dies first. The checkpoint must come first only
-//! where the logs rest on more than the journal:
+//! where the logs depend on more than the journal:
 //! * after a clean stop, because the next start would not read the journal;
 //! * where batches were adopted that are not in the journal, or only in a torn group;
 //! * where damage was found, because it must not be judged again after a repair;
@@ -25,7 +25,7 @@
 //! that nothing that was dropped comes back. Otherwise a segment that is written again under the number of a
 //! lost one could meet the index of the old one.
 //!
-//! A part of a file that cannot be read is tried again for some seconds. Then it counts like one with other bytes, so
+//! A part of a file that cannot be read is tried again for some seconds. Then it is treated like wrong bytes, so
 //! that the damage concerns one log, and never the start of the node.
 //!
 //! The entries of each log form a chain, which shows whether a lost group affected the log: if the log's next entry
@@ -67,7 +67,6 @@ use crate::error::OpenError;
 use crate::high_watermarks;
 use crate::journal::reader::{self, JournalScan};
 use crate::journal::{self, JOURNAL, Journal, JournalEnd, JournalFiles, JournalPosition, StoredEnd};
-use crate::log::PartitionLog;
 use crate::meta::{self, Meta, StoredMeta};
 use crate::segment::{LOGS, log_dir_name};
 use crate::shared::{Shared, SharedParts};
@@ -149,24 +148,25 @@ fn check_volumes(
     directory: Uuid,
     manifest: &Manifest,
 ) -> Result<(), OpenError> {
-    let logs = root.join(LOGS);
-    let journal = root.join(JOURNAL);
-    let expected =
-        |holds_files| if manifest.marked || holds_files { Expected::Files } else { Expected::Nothing };
-    let with_files =
-        || manifest.logs.iter().filter(|log| !log.segments.is_empty()).map(|log| log_dir_name(log.tp));
-    let has_segments = || {
-        let wanted: BTreeSet<String> = with_files().collect();
-        if wanted.is_empty() {
-            return volumes::holds_logs(disk, root);
-        }
-        Ok(disk.read_dir(&logs)?.iter().any(|entry| wanted.contains(&entry.name)))
-    };
-    volumes::check(disk, reads, &logs, directory, expected(with_files().next().is_some()), has_segments)?;
-    // After a clean stop nothing in it is needed.
-    let has_journal = || volumes::holds_journal(disk, root, directory);
-    let needed = !manifest.clean && with_files().next().is_some();
-    volumes::check(disk, reads, &journal, directory, expected(needed), has_journal)
+    let with_files = manifest.logs.iter().filter(|log| !log.segments.is_empty());
+    let log_dirs: BTreeSet<String> = with_files.map(|log| log_dir_name(log.tp)).collect();
+    let needs_logs = !log_dirs.is_empty();
+    let expected = if manifest.marked || needs_logs { Expected::Files } else { Expected::Nothing };
+    volumes::check(disk, reads, &root.join(LOGS), directory, expected, || holds_logs(disk, root, &log_dirs))?;
+    // After a clean stop nothing in the journal is needed.
+    let needs_journal = needs_logs && !manifest.clean;
+    let expected = if manifest.marked || needs_journal { Expected::Files } else { Expected::Nothing };
+    volumes::check(disk, reads, &root.join(JOURNAL), directory, expected, || {
+        volumes::holds_journal(disk, root, directory)
+    })
+}
+
+/// Whether `logs/` has one of these directories, or any log's directory if none is named.
+fn holds_logs(disk: &dyn Disk, root: &Path, log_dirs: &BTreeSet<String>) -> io::Result<bool> {
+    if log_dirs.is_empty() {
+        return volumes::holds_logs(disk, root);
+    }
+    Ok(disk.read_dir(&root.join(LOGS))?.iter().any(|entry| log_dirs.contains(&entry.name)))
 }
 
 /// Creates the directory and makes it and every new parent durable.
@@ -188,30 +188,38 @@ fn create_root(disk: &dyn Disk, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn dir_is_empty(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
-    match disk.read_dir(path) {
+/// Whether `logs/` or `journal/` holds any data.
+fn holds_data(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
+    for dir in [LOGS, JOURNAL] {
+        let entries = match disk.read_dir(&root.join(dir)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
         // A new file system has a directory `lost+found`.
-        Ok(entries) => {
-            let is_data = |name: &str| !volumes::is_beside_data(name) && name != "lost+found";
-            Ok(!entries.iter().any(|entry| is_data(&entry.name)))
+        if entries.iter().any(|entry| !volumes::is_beside_data(&entry.name) && entry.name != "lost+found") {
+            return Ok(true);
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(error),
     }
+    Ok(false)
 }
 
+fn unreadable(path: PathBuf, reason: &str) -> OpenError {
+    OpenError::Unreadable { path, reason: reason.to_owned() }
+}
+
+/// Reads the meta file and the checkpoint, and checks that the directory is this node's. Changes nothing.
 fn identify(
     disk: &dyn Disk,
     reads: &PatientReads,
     root: &Path,
     config: &StoreConfig,
 ) -> Result<Identity, OpenError> {
-    let unreadable = |path: PathBuf, reason: &str| OpenError::Unreadable { path, reason: reason.to_owned() };
-    let newer = |path: PathBuf, found, known| OpenError::NewerVersion { path, found, known };
     let meta = match meta::find(disk, reads, root).map_err(failed(&meta::path(root)))? {
         StoredMeta::Missing => None,
         StoredMeta::Known(meta) => Some(meta),
-        StoredMeta::Newer(found) => return Err(newer(meta::path(root), found, meta::VERSION)),
+        StoredMeta::Newer(found) => {
+            return Err(OpenError::NewerVersion { path: meta::path(root), found, known: meta::VERSION });
+        }
         StoredMeta::Damaged(reason) => return Err(unreadable(meta::path(root), &reason)),
     };
     if let Some(meta) = &meta {
@@ -228,8 +236,14 @@ fn identify(
     }
     let found = checkpoint::read(disk, reads, root).map_err(failed(root))?;
     // The version is outside the checksum. A newer release relies on a checkpoint only once it is in both files.
-    if let (Some((name, version)), None) = (found.newer, &found.newest) {
-        return Err(newer(root.join(name), version, checkpoint::VERSION));
+    if found.newest.is_none()
+        && let Some((name, version)) = found.newer
+    {
+        return Err(OpenError::NewerVersion {
+            path: root.join(name),
+            found: version,
+            known: checkpoint::VERSION,
+        });
     }
     let damaged_checkpoints = found.unreadable.len() as u64;
     for (name, reason) in &found.unreadable {
@@ -237,16 +251,16 @@ fn identify(
     }
     if meta.is_none() || found.newest.is_none() {
         // Acceptable for a new directory, or for one whose creation was interrupted; both hold nothing.
-        let empty = || Ok(dir_is_empty(disk, &root.join(LOGS))? && dir_is_empty(disk, &root.join(JOURNAL))?);
-        let unused = found.newest.is_none() && found.unreadable.is_empty();
-        if !unused || !empty().map_err(failed(root))? {
-            return Err(match (meta.is_none(), found.unreadable.first()) {
-                (true, _) => unreadable(meta::path(root), "it is missing, but the directory holds data"),
-                (false, Some((name, reason))) => unreadable(root.join(name), reason),
-                (false, None) => {
-                    unreadable(root.join("checkpoint"), "it is missing, but the directory holds data")
-                }
-            });
+        let has_checkpoint_file = found.newest.is_some() || !found.unreadable.is_empty();
+        if has_checkpoint_file || holds_data(disk, root).map_err(failed(root))? {
+            let missing = "it is missing, but the directory holds data";
+            if meta.is_none() {
+                return Err(unreadable(meta::path(root), missing));
+            }
+            if let Some((name, reason)) = found.unreadable.first() {
+                return Err(unreadable(root.join(name), reason));
+            }
+            return Err(unreadable(root.join("checkpoint"), missing));
         }
     }
     Ok(Identity { meta, manifest: found.newest, damaged_checkpoints })
@@ -254,10 +268,82 @@ fn identify(
 
 /// Whether both checkpoint files have the same magic and checksum.
 fn checkpoints_agree(disk: &dyn Disk, root: &Path) -> bool {
-    let head =
-        |name| disk.open(&root.join(name), OpenMode::Read).and_then(|file| file.read_vec_at(12, 0)).ok();
-    let [first, second] = checkpoint::FILES.map(head);
-    first == second
+    let [first, second] = checkpoint::FILES;
+    read_head(disk, &root.join(first)) == read_head(disk, &root.join(second))
+}
+
+/// Reads the magic and the checksum of a checkpoint file.
+fn read_head(disk: &dyn Disk, path: &Path) -> Option<Vec<u8>> {
+    disk.open(path, OpenMode::Read).ok()?.read_vec_at(12, 0).ok()
+}
+
+/// Creates the directory if it is missing, and locks it against other processes.
+fn lock_root(disk: &dyn Disk, root: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
+    create_root(disk, root).map_err(failed(root))?;
+    match disk.lock(&root.join(LOCK)) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(OpenError::Locked { path: root.to_owned() })
+        }
+        locked => locked.map_err(failed(root)),
+    }
+}
+
+/// Creates `logs/` and `journal/` in a new directory, watches their file systems, and marks them with the directory's
+/// id.
+fn prepare_volumes(disk: &dyn Disk, root: &Path, directory: Uuid, is_new: bool) -> io::Result<Volumes> {
+    if is_new {
+        disk.create_dir_all(&root.join(LOGS))?;
+        disk.create_dir_all(&root.join(JOURNAL))?;
+        disk.sync_dir(root)?;
+    }
+    let volumes = Volumes::find(disk, root)?;
+    volumes.watch(disk)?;
+    // The journal's worker syncs bulk through this descriptor.
+    disk.watch_filesystem(&root.join(LOGS))?;
+    volumes::mark(disk, root, directory)?;
+    Ok(volumes)
+}
+
+/// The state of a directory before its first checkpoint.
+fn empty_manifest() -> Manifest {
+    Manifest {
+        sequence: 0,
+        incarnation: 0,
+        generation: 0,
+        first_group: 1,
+        next_seq: 1,
+        clean: true,
+        next_number: 1,
+        removing: Vec::new(),
+        logs: Vec::new(),
+        timestamps_count_from_ms: Some(0),
+        marked: true,
+    }
+}
+
+/// The sequence number up to which the journal is known to have been durable. `None`: the file that says so is damaged.
+fn durable_seq(manifest: &Manifest, stored_end: &StoredEnd) -> Option<u64> {
+    if manifest.clean {
+        return Some(0);
+    }
+    if *stored_end == StoredEnd::Damaged {
+        return None;
+    }
+    match stored_end.known() {
+        Some(end) if end.generation >= manifest.generation => Some(end.seq),
+        _ => Some(0),
+    }
+}
+
+/// A time after all appends so far. A release that did not store this time promised to keep its segments for a time
+/// after the append, whatever their timestamps are.
+fn after_all_appends_ms(shared: &Shared, now_ms: i64) -> i64 {
+    let mut newest_ms = now_ms;
+    for log in shared.all_logs() {
+        newest_ms =
+            log.lock().segments.iter().map(|segment| segment.newest_append_ms).fold(newest_ms, i64::max);
+    }
+    newest_ms.saturating_add(1)
 }
 
 pub(crate) fn open(
@@ -268,11 +354,7 @@ pub(crate) fn open(
 ) -> Result<OpenedStore, OpenError> {
     let device = disk.clone();
     let reads = &PatientReads::new(&*device);
-    create_root(&*disk, root).map_err(failed(root))?;
-    let lock = disk.lock(&root.join(LOCK)).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => OpenError::Locked { path: root.to_owned() },
-        _ => failed(root)(error),
-    })?;
+    let lock = lock_root(&*disk, root)?;
     disk.watch_filesystem(root).map_err(failed(root))?;
     let Identity { meta, manifest, damaged_checkpoints } = identify(&*disk, reads, root, &config)?;
     let created = meta.is_none();
@@ -286,33 +368,14 @@ pub(crate) fn open(
         check_volumes(&*disk, reads, root, found.directory, manifest)?;
     }
     // An older version of `meta` may name a clean stop that is not the last one.
-    let clean_epoch = found.clean_epoch.filter(|_| manifest.as_ref().is_some_and(|manifest| manifest.clean));
+    let clean_epoch = match &manifest {
+        Some(manifest) if manifest.clean => found.clean_epoch,
+        _ => None,
+    };
     let meta = Meta { clean_epoch: None, cluster: found.cluster.or(config.cluster_id), ..found };
     meta.mend(&*disk, root).map_err(failed(&meta::path(root)))?;
-    if manifest.is_none() {
-        for dir in [LOGS, JOURNAL] {
-            disk.create_dir_all(&root.join(dir)).map_err(failed(root))?;
-        }
-        disk.sync_dir(root).map_err(failed(root))?;
-    }
-    let volumes = Volumes::find(&*disk, root).map_err(failed(root))?;
-    volumes.watch(&*disk).map_err(failed(root))?;
-    // The journal's worker syncs bulk through this descriptor.
-    disk.watch_filesystem(&root.join(LOGS)).map_err(failed(root))?;
-    volumes::mark(&*disk, root, meta.directory).map_err(failed(root))?;
-    let manifest = manifest.unwrap_or(Manifest {
-        sequence: 0,
-        incarnation: 0,
-        generation: 0,
-        first_group: 1,
-        next_seq: 1,
-        clean: true,
-        next_number: 1,
-        removing: Vec::new(),
-        logs: Vec::new(),
-        timestamps_count_from_ms: Some(0),
-        marked: true,
-    });
+    let volumes = prepare_volumes(&*disk, root, meta.directory, manifest.is_none()).map_err(failed(root))?;
+    let manifest = manifest.unwrap_or_else(empty_manifest);
 
     let scan = if manifest.clean {
         journal::list(&*disk, root).map(JournalScan::of_clean)
@@ -324,24 +387,15 @@ pub(crate) fn open(
     let stored_end = JournalEnd::find(&*disk, reads, root, meta.directory);
     let stored_end = stored_end.map_err(failed(&JournalEnd::path(root)))?;
     let end = stored_end.known();
-    let counts = |end: &JournalEnd| !manifest.clean && end.generation >= manifest.generation;
-    let durable_seq = if stored_end == StoredEnd::Damaged && !manifest.clean {
-        None
-    } else {
-        Some(end.filter(counts).map_or(0, |end| end.seq))
-    };
+    let durable_seq = durable_seq(&manifest, &stored_end);
     // A process that died before its first checkpoint left its incarnation only in the journal's generations.
-    let found = scan
-        .generation()
-        .max(end.map(|end| end.generation))
-        .map_or(0, |generation| (generation >> INCARNATION_SHIFT) as u32);
-    let Some(incarnation) = manifest.incarnation.max(found).checked_add(1) else {
-        return Err(OpenError::Unreadable {
-            path: root.join(JOURNAL),
-            reason: "its generation counter is used up".to_owned(),
-        });
+    let last_generation = scan.generation().max(end.map(|end| end.generation)).unwrap_or(0);
+    let last_incarnation = manifest.incarnation.max((last_generation >> INCARNATION_SHIFT) as u32);
+    let Some(incarnation) = last_incarnation.checked_add(1) else {
+        return Err(unreadable(root.join(JOURNAL), "its generation counter is used up"));
     };
     let generation = u64::from(incarnation) << INCARNATION_SHIFT;
+    assert!(generation > last_generation, "new groups supersede all groups with the same number");
     let retired = scan.unreadable_files();
     let usable: Vec<_> = scan.files.iter().copied().filter(|file| !retired.contains(&file.id)).collect();
     let journal_files =
@@ -361,22 +415,18 @@ pub(crate) fn open(
 
     let clean = manifest.clean;
     let timestamps_count_from_ms = manifest.timestamps_count_from_ms;
-    let ReplayResult { mut report, unjournaled, reconsidered, dropped_later_file, orphans } =
+    let ReplayResult { mut report, unjournaled, damage_changed, dropped_later_file, orphans } =
         replay::run(&shared, reads, manifest, &scan, groups, durable_seq, now_ms).map_err(failed(root))?;
-    let appended = |log: &Arc<PartitionLog>| log.lock().segments.iter().map(|s| s.newest_append_ms).max();
-    let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| {
-        // All existing segments were written by a version that promised to keep them for a time after the
-        // append.
-        shared.all_logs().iter().filter_map(appended).fold(now_ms, i64::max).saturating_add(1)
-    });
+    let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| after_all_appends_ms(&shared, now_ms));
     shared.timestamps_count_from_ms.store(count_from_ms, Ordering::Relaxed);
     high_watermarks::read(&shared, clean);
     report.created = created;
     report.clean &= !created;
     report.damaged_checkpoints = damaged_checkpoints;
-    let damage =
-        damaged_checkpoints > 0 || report.damaged_groups > 0 || !report.damaged.is_empty() || reconsidered;
-    let is_required = clean || unjournaled || damage || !retired.is_empty();
+    // The module's head gives the reasons why the checkpoint must come first.
+    let has_damage =
+        damaged_checkpoints > 0 || report.damaged_groups > 0 || !report.damaged.is_empty() || damage_changed;
+    let is_required = clean || unjournaled || has_damage || !retired.is_empty();
     let is_wanted =
         is_required || report.torn_tail || dropped_later_file || !checkpoints_agree(&*shared.disk, root);
     if is_wanted

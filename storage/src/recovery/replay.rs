@@ -1,14 +1,14 @@
 //! Restores the logs from the checkpoint and the journal.
 
-use super::adoption::lose_end;
-use super::bad_appends::Unread;
-use super::files::suspect;
+use super::adoption::mark_lost_end;
+use super::bad_appends::BadAppends;
+use super::files::suspect_segment;
 use super::{DamagedLog, RecoveryReport};
 use crate::checkpoint::Manifest;
 use crate::disk::{PatientReads, is_device_error};
 use crate::index;
-use crate::journal::reader::JournalScan;
-use crate::log::{LogRecord, PartitionLog, StorageFault};
+use crate::journal::reader::{JournalScan, ReadEntry};
+use crate::log::{Inner, LogRecord, PartitionLog, StorageFault};
 use crate::numbers;
 use crate::segment::{
     LOGS, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name,
@@ -19,7 +19,7 @@ use crate::volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
@@ -40,6 +40,11 @@ impl LogFiles {
         let all = (number, Offset(i64::MIN))..=(number, Offset(i64::MAX));
         self.segments.range(all).map(|((_, base), len)| (*base, *len))
     }
+
+    /// The length of a segment's file; 0 if it is missing.
+    pub(super) fn len_of(&self, segment: &Segment) -> u64 {
+        self.segments.get(&(segment.number, segment.base)).copied().unwrap_or(0)
+    }
 }
 
 /// A log that is being restored.
@@ -54,14 +59,14 @@ pub(super) struct RecoveringLog {
     pub(super) broken: bool,
     /// Entries were lost, and no later one has shown yet where they ended.
     pub(super) has_gap: bool,
-    /// Appends are bad. Later ones are not applied until these are explained or cut off.
-    pub(super) unread: Option<Unread>,
+    /// Appends without an intact copy. Later appends are not applied until these become damaged ranges or are truncated.
+    pub(super) bad_appends: Option<BadAppends>,
     /// A log start that was set while the log end was unknown.
     pub(super) later_start: Offset,
     /// The file in `orphaned/` with the payloads that were not applied.
     pub(super) kept_payloads: Option<PathBuf>,
     /// A journal group was lost, and it is unknown whether it had entries of this log.
-    pub(super) uncertain: bool,
+    pub(super) may_lack_entries: bool,
     /// Replayed batches for the end of the active segment, gathered to write many at once.
     pub(super) buffer: Vec<u8>,
 }
@@ -74,15 +79,15 @@ impl RecoveringLog {
             adopts,
             broken: false,
             has_gap: false,
-            unread: None,
+            bad_appends: None,
             later_start: Offset::ZERO,
             kept_payloads: None,
-            uncertain: false,
+            may_lack_entries: false,
             buffer: Vec::new(),
         }
     }
 
-    /// Whether its files go on after its end, although each of its appends has an entry in the journal.
+    /// Whether its files continue after its end, although each of its appends has an entry in the journal.
     fn has_unreplayed_bytes(&self) -> bool {
         if self.adopts {
             return false;
@@ -106,8 +111,8 @@ pub(super) struct Replay<'a> {
     pub(super) checkpointed_seq: u64,
     /// The sequence number after those of the checkpoint and of all groups so far.
     next_seq: u64,
-    /// Number of lost entries of which the log is unknown.
-    pub(super) unexplained: u64,
+    /// Number of lost entries that are not attributed to a log yet.
+    pub(super) unattributed_entries: u64,
     /// The process that wrote the journal has also taken the checkpoint. Otherwise a power loss may have brought back
     /// bytes that its recovery had dropped, and they would pass for those of lost entries.
     pub(super) trusts_files: bool,
@@ -119,8 +124,8 @@ pub(super) struct Replay<'a> {
     obsolete: Vec<(TopicPartition, Segment)>,
     /// Total size of the buffers of all logs.
     pub(super) buffered: usize,
-    /// See [`ReplayResult::reconsidered`].
-    pub(super) reconsidered: bool,
+    /// See [`ReplayResult::damage_changed`].
+    pub(super) damage_changed: bool,
     /// See [`ReplayResult::dropped_later_file`].
     pub(super) dropped_later_file: bool,
     /// See [`ReplayResult::unjournaled`].
@@ -138,8 +143,8 @@ pub struct ReplayResult {
     pub report: RecoveryReport,
     /// A log was written to without the journal, or has entries of a torn group.
     pub unjournaled: bool,
-    /// Damage was found or taken back.
-    pub reconsidered: bool,
+    /// Damage was found, or a damage mark was moved or removed.
+    pub damage_changed: bool,
     /// A log has a segment file that the replay has not reached. It stays on disk until a checkpoint.
     pub dropped_later_file: bool,
     /// Segments after a lost end. They may be the only sign of their log until a checkpoint has recorded it, and move to
@@ -170,13 +175,13 @@ pub fn run(
         dirs: BTreeMap::new(),
         checkpointed_seq: manifest.next_seq,
         next_seq: manifest.next_seq,
-        unexplained: 0,
+        unattributed_entries: 0,
         trusts_files: shared.incarnation - 1 == manifest.incarnation,
         torn: BTreeSet::new(),
         deleted: BTreeSet::new(),
         obsolete: Vec::new(),
         buffered: 0,
-        reconsidered: false,
+        damage_changed: false,
         dropped_later_file: false,
         unjournaled,
         orphans: BTreeMap::new(),
@@ -184,21 +189,21 @@ pub fn run(
     };
     shared.raise_number(manifest.next_number);
     replay.run(manifest, scan, groups, durable_seq)?;
-    // The next group gets the number of a torn one: if a group followed the torn one, that would look
-    // damaged.
+    assert_eq!(replay.buffered, 0, "all replayed batches are written to their segments");
+    // The next group reuses the number of a torn group, which would look damaged if another group followed it.
     let first_group = end - u64::from(replay.report.torn_tail);
     shared.journal.continue_from(first_group, replay.next_seq.max(applied_seq.saturating_add(1)));
     Ok(ReplayResult {
         report: replay.report,
         unjournaled: replay.unjournaled,
-        reconsidered: replay.reconsidered,
+        damage_changed: replay.damage_changed,
         dropped_later_file: replay.dropped_later_file,
         orphans: replay.orphans,
     })
 }
 
-/// Repeats an operation for a while if it cannot read something. Then what it cannot read counts as damaged.
-pub(super) fn patiently<T>(
+/// Repeats an operation for a while if a read fails. Bytes that the device still does not return count as damaged.
+pub(super) fn retry_unreadable<T>(
     reads: &PatientReads,
     mut operation: impl FnMut() -> Result<T, StorageFault>,
 ) -> Result<T, StorageFault> {
@@ -217,7 +222,8 @@ pub(super) fn patiently<T>(
     }
 }
 
-pub(super) fn lower(mark: &mut Option<Offset>, from: Offset) {
+/// Sets the damage mark to `from`, unless it is lower already.
+pub(super) fn lower_mark(mark: &mut Option<Offset>, from: Offset) {
     *mark = Some(mark.map_or(from, |known| known.min(from)));
 }
 
@@ -236,17 +242,10 @@ impl Replay<'_> {
             self.restore(record, files)?;
         }
         self.replay_groups(scan, groups, durable_seq)?;
-        if self.unexplained > 0 {
+        if self.unattributed_entries > 0 {
             self.create_lost_logs(&removing)?;
         }
-        let mut unlisted: BTreeMap<TopicPartition, Vec<Segment>> = BTreeMap::new();
-        for (tp, file) in &self.obsolete {
-            if numbers::is_compacted(file.number) && self.logs.contains_key(tp) {
-                unlisted.entry(*tp).or_default().push(*file);
-            } else {
-                self.remove(*tp, &segment_name(file.base, file.number))?;
-            }
-        }
+        let mut unlisted = self.remove_obsolete_files()?;
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
             self.dispose_of_outputs(&log, unlisted.remove(&tp).unwrap_or_default())?;
@@ -256,6 +255,30 @@ impl Replay<'_> {
             log.log.publish_transactions(&log.log.lock());
             self.shared.insert(log.log);
         }
+        let unknown_dirs = self.clean_unused_dirs(&removing)?;
+        unknown.extend(unknown_dirs);
+        self.report.unknown = unknown.iter().cloned().collect();
+        self.shared.set_unknown(unknown);
+        Ok(())
+    }
+
+    /// Removes the obsolete files. Returns instead those that compaction or a repair wrote for a log that still exists,
+    /// because they may hold the last good copy of a batch.
+    fn remove_obsolete_files(&self) -> io::Result<BTreeMap<TopicPartition, Vec<Segment>>> {
+        let mut unlisted: BTreeMap<TopicPartition, Vec<Segment>> = BTreeMap::new();
+        for (tp, file) in &self.obsolete {
+            if numbers::is_compacted(file.number) && self.logs.contains_key(tp) {
+                unlisted.entry(*tp).or_default().push(*file);
+            } else {
+                self.remove(*tp, &segment_name(file.base, file.number))?;
+            }
+        }
+        Ok(unlisted)
+    }
+
+    /// Cleans the directories that belong to no log. Returns the names of those that hold unknown segments.
+    fn clean_unused_dirs(&self, removing: &BTreeSet<TopicPartition>) -> io::Result<Vec<String>> {
+        let mut unknown = Vec::new();
         for (tp, files) in &self.dirs {
             if self.deleted.contains(tp) {
                 // The next log of this name will use these numbers.
@@ -267,7 +290,7 @@ impl Replay<'_> {
                 // The removal was decided durably but was interrupted.
                 self.shared.disk.remove_dir_all(&log_dir(&self.shared.root, *tp))?;
             } else if !files.segments.is_empty() {
-                unknown.insert(log_dir_name(*tp));
+                unknown.push(log_dir_name(*tp));
             } else {
                 // These indexes belong to lost segments. A new log in this directory must not find them next
                 // to its own segments.
@@ -277,9 +300,7 @@ impl Replay<'_> {
                 self.remove_keys(*tp, files.keys.clone())?;
             }
         }
-        self.report.unknown = unknown.iter().cloned().collect();
-        self.shared.set_unknown(unknown);
-        Ok(())
+        Ok(unknown)
     }
 
     fn replay_groups(
@@ -300,29 +321,36 @@ impl Replay<'_> {
             let first_seq = entries[0].entry.seq;
             // Groups that the checkpoint covers are no loss.
             if missing > 0 && first_seq > self.next_seq {
-                self.lose_groups(missing, first_seq);
+                self.note_lost_groups(missing, first_seq);
             }
             missing = 0;
-            if entries.iter().any(|entry| !entry.intact && !self.is_known(entry)) {
+            if entries.iter().any(|entry| !entry.intact && !self.is_checkpointed(entry)) {
                 self.report.torn_tail = number + 1 == groups.end && first_seq > durable_seq;
                 if !self.report.torn_tail {
                     tracing::error!(group = number, "a payload in the journal is damaged; check the disk");
                     self.report.damaged_groups += 1;
                 }
             }
-            if self.buffered >= BUFFERS_BYTES {
-                self.write_buffers()?;
-            }
-            let replayed = self.report.replayed;
-            for entry in &entries {
-                self.next_seq = self.next_seq.max(entry.entry.seq.saturating_add(1));
-                self.replay(entry)?;
-            }
-            self.unjournaled |= self.report.torn_tail && self.report.replayed > replayed;
+            self.replay_group(&entries)?;
         }
         let may_lack_appends = is_end_unknown && self.has_unreplayed_bytes();
         if missing > 0 || durable_seq >= self.next_seq || may_lack_appends || scan.may_hide_groups() {
-            self.lose_groups(missing.max(1), u64::MAX);
+            self.note_lost_groups(missing.max(1), u64::MAX);
+        }
+        Ok(())
+    }
+
+    fn replay_group(&mut self, entries: &[ReadEntry]) -> io::Result<()> {
+        if self.buffered >= BUFFERS_BYTES {
+            self.write_buffers()?;
+        }
+        let replayed_before = self.report.replayed;
+        for entry in entries {
+            self.next_seq = self.next_seq.max(entry.entry.seq.saturating_add(1));
+            self.replay(entry)?;
+        }
+        if self.report.torn_tail && self.report.replayed > replayed_before {
+            self.unjournaled = true;
         }
         Ok(())
     }
@@ -335,46 +363,54 @@ impl Replay<'_> {
 
     /// Creates a log for each directory that only lost entries knew.
     fn create_lost_logs(&mut self, removing: &BTreeSet<TopicPartition>) -> io::Result<()> {
-        let with_segments = self.dirs.iter().filter(|(_, files)| !files.segments.is_empty());
-        let is_live = |tp: &TopicPartition| !removing.contains(tp) || self.first_new_file(*tp).is_some();
-        let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(is_live).collect();
-        lost.into_iter().try_for_each(|tp| self.create_from_files(tp))
+        let mut lost = Vec::new();
+        for (tp, files) in &self.dirs {
+            let is_removed = removing.contains(tp) && self.first_new_file(*tp).is_none();
+            if !files.segments.is_empty() && !is_removed {
+                lost.push(*tp);
+            }
+        }
+        for tp in lost {
+            self.create_from_files(tp)?;
+        }
+        Ok(())
     }
 
-    /// Has files removed directly after the replay.
+    /// Takes the segments that are not needed out of `files`. They are removed directly after the replay.
     pub(super) fn drop_obsolete(
         &mut self,
         tp: TopicPartition,
         files: &mut LogFiles,
         is_needed: impl Fn(u64, Offset) -> bool,
     ) {
-        files.segments.retain(|&(number, base), &mut bytes| {
-            let stays = is_needed(number, base);
-            if !stays {
+        for ((number, base), bytes) in std::mem::take(&mut files.segments) {
+            if is_needed(number, base) {
+                files.segments.insert((number, base), bytes);
+            } else {
                 self.obsolete.push((tp, Segment { bytes, ..Segment::new(base, number, self.now_ms) }));
             }
-            stays
-        });
+        }
     }
 
     /// Removes the idempotency keys and the delivery times that were saved for these segments.
     pub(super) fn remove_keys(&self, tp: TopicPartition, files: BTreeSet<(u64, Offset)>) -> io::Result<()> {
-        files.into_iter().try_for_each(|(number, base)| {
+        for (number, base) in files {
             self.remove(tp, &keys_name(base, number))?;
-            self.remove(tp, &due_name(base, number))
-        })
+            self.remove(tp, &due_name(base, number))?;
+        }
+        Ok(())
     }
 
     /// Notes the loss of the entries from the next one until `until_seq`.
-    fn lose_groups(&mut self, groups: u64, until_seq: u64) {
+    fn note_lost_groups(&mut self, groups: u64, until_seq: u64) {
         tracing::error!(
             groups,
             "groups of the journal are damaged or missing, or its end is unknown; check the disk"
         );
         self.report.damaged_groups += groups;
-        self.unexplained = self.unexplained.saturating_add(until_seq - self.next_seq);
+        self.unattributed_entries = self.unattributed_entries.saturating_add(until_seq - self.next_seq);
         for log in self.logs.values_mut() {
-            log.uncertain |= log.log.lock().applied_seq.get() < until_seq - 1;
+            log.may_lack_entries |= log.log.lock().applied_seq.get() < until_seq - 1;
         }
     }
 
@@ -382,26 +418,32 @@ impl Replay<'_> {
     fn list_dirs(&mut self) -> io::Result<BTreeSet<String>> {
         let mut unknown = BTreeSet::new();
         for entry in self.reads.repeat(|| self.shared.disk.read_dir(&self.shared.root.join(LOGS)))? {
-            let Some(tp) = parse_log_dir(&entry.name).filter(|_| entry.is_dir) else {
-                if !volumes::is_beside_data(&entry.name) {
-                    unknown.insert(entry.name);
-                }
-                continue;
-            };
-            let mut files = LogFiles::default();
-            for file in self.read(|| self.shared.disk.read_dir(&entry.path))?.unwrap_or_default() {
-                let Some((base, number)) = parse_segment_name(&file.name) else { continue };
-                if file.name.ends_with(".log") {
-                    files.segments.insert((number, base), file.len);
-                } else if file.name.ends_with(".keys") || file.name.ends_with(".due") {
-                    files.keys.insert((number, base));
-                } else {
-                    files.indexes.insert((number, base));
-                }
+            if entry.is_dir
+                && let Some(tp) = parse_log_dir(&entry.name)
+            {
+                let files = self.list_files(&entry.path)?;
+                self.dirs.insert(tp, files);
+            } else if !volumes::is_beside_data(&entry.name) {
+                unknown.insert(entry.name);
             }
-            self.dirs.insert(tp, files);
         }
         Ok(unknown)
+    }
+
+    /// Lists the files of one log. A directory that stays unreadable counts as empty.
+    fn list_files(&self, dir: &Path) -> io::Result<LogFiles> {
+        let mut files = LogFiles::default();
+        for file in self.retry_read(|| self.shared.disk.read_dir(dir))?.unwrap_or_default() {
+            let Some((base, number)) = parse_segment_name(&file.name) else { continue };
+            if file.name.ends_with(".log") {
+                files.segments.insert((number, base), file.len);
+            } else if file.name.ends_with(".keys") || file.name.ends_with(".due") {
+                files.keys.insert((number, base));
+            } else {
+                files.indexes.insert((number, base));
+            }
+        }
+        Ok(files)
     }
 
     /// Restores a log from the checkpoint's record and checks that its files exist.
@@ -412,15 +454,14 @@ impl Replay<'_> {
         let unlisted_from = if record.damaged.is_some() { 0 } else { record.next_number };
         let segments = record.segments.clone();
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
-        let is_short = |segment: &Segment| {
-            files.segments.get(&(segment.number, segment.base)).is_none_or(|len| *len < segment.bytes)
-        };
-        for segment in segments.iter().filter(|segment| is_short(segment)) {
+        for segment in segments.iter().filter(|segment| files.len_of(segment) < segment.bytes) {
             tracing::error!(log = %tp, base = %segment.base, "a segment that the checkpoint lists is short or missing");
-            suspect(&mut log.lock(), segment);
+            suspect_segment(&mut log.lock(), segment);
         }
         // Without the journal, only that file knew where the log ended.
-        let has_gap = adopts && !self.report.clean && segments.last().is_some_and(is_short);
+        let has_gap = adopts
+            && !self.report.clean
+            && segments.last().is_some_and(|last| files.len_of(last) < last.bytes);
         let listed: BTreeMap<u64, Offset> =
             segments.iter().map(|segment| (segment.number, segment.base)).collect();
         self.drop_obsolete(tp, &mut files, |number, base| {
@@ -430,19 +471,21 @@ impl Replay<'_> {
         for (number, base) in std::mem::take(&mut files.indexes) {
             // An index that extends beyond the checkpoint may describe bytes that no longer exist.
             let path = log_dir(&self.shared.root, tp).join(index_name(base, number));
-            let good = match active.filter(|active| (active.number, active.base) == (number, base)) {
-                Some(active) => index::read(&*self.shared.disk, &path, active).is_some(),
-                None => listed.get(&number) == Some(&base),
+            let is_usable = match active {
+                Some(active) if (active.number, active.base) == (number, base) => {
+                    index::read(&*self.shared.disk, &path, active).is_some()
+                }
+                _ => listed.get(&number) == Some(&base),
             };
-            if !good {
+            if !is_usable {
                 self.remove(tp, &index_name(base, number))?;
             }
         }
         if adopts {
             // Without the journal, other records may take the place of those whose keys were saved.
-            let closed =
-                |number, base| segments.iter().any(|s| s.closed && (s.number, s.base) == (number, base));
-            let (kept, stray) = files.keys.into_iter().partition(|(number, base)| closed(*number, *base));
+            let (kept, stray) = files.keys.into_iter().partition(|&(number, base)| {
+                segments.iter().any(|it| it.closed && it.number == number && it.base == base)
+            });
             files.keys = kept;
             self.remove_keys(tp, stray)?;
         }
@@ -450,29 +493,26 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// Completes a log after the last journal entry.
     fn finish(&mut self, tp: TopicPartition, log: &mut RecoveringLog) -> io::Result<()> {
         self.write_buffer(tp, log)?;
-        if log.uncertain && self.unexplained > 0 {
+        if log.may_lack_entries && self.unattributed_entries > 0 {
             self.open_gap(log);
         }
         self.adopt(tp, log, u64::MAX, None)?;
         let owner = log.log.clone();
         let inner = &mut *owner.lock();
-        let is_incomplete = log.broken || log.has_gap || log.unread.is_some();
-        if let Some(Unread { number, bytes, .. }) =
-            log.unread.take().filter(|unread| !unread.bytes.is_empty())
+        let is_incomplete = log.broken || log.has_gap || log.bad_appends.is_some();
+        self.append_intact_prefix(inner, tp, log)?;
+        if let Some(last) = inner.segments.back()
+            && last.bytes == 0
         {
-            let done = self.append(inner, tp, log, number, &bytes);
-            log.note_outcome(inner, done)?;
-            self.write_buffer_of(inner, tp, log)?;
-        }
-        if let Some(empty) = inner.segments.back().filter(|last| last.bytes == 0) {
             // No batch of this file was adopted.
-            self.shared.files.forget(&(tp, empty.number));
+            self.shared.files.forget(&(tp, last.number));
             inner.segments.pop_back();
         }
         if is_incomplete {
-            lose_end(inner);
+            mark_lost_end(inner);
             tracing::error!(log = %tp, from = %inner.end, "records may be missing from the log: it must be repaired");
         }
         self.trim_active(inner, tp, log)?;
@@ -482,7 +522,24 @@ impl Replay<'_> {
         self.dispose_of_files(inner, tp, log)?;
         inner.flushed = inner.end;
         inner.damaged = inner.damaged.map(|from| from.max(inner.start).min(inner.end));
-        self.reconsidered |= inner.settle_damage(self.shared, tp);
+        let has_mark_changed = inner.settle_damage(self.shared, tp);
+        self.damage_changed |= has_mark_changed;
         Ok(())
+    }
+
+    /// Appends the intact batches that precede the damage in the log's first bad append, if it has one.
+    fn append_intact_prefix(
+        &mut self,
+        inner: &mut Inner,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+    ) -> io::Result<()> {
+        let Some(bad) = log.bad_appends.take() else { return Ok(()) };
+        if bad.intact_prefix.is_empty() {
+            return Ok(());
+        }
+        let appended = self.append(inner, tp, log, bad.number, &bad.intact_prefix);
+        log.note_outcome(inner, appended)?;
+        self.write_buffer_of(inner, tp, log)
     }
 }
