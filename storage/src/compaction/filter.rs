@@ -11,15 +11,15 @@
 //! hold a record that the tombstone deletes.
 //!
 //! Records of aborted transactions are removed, and supersede nothing. Markers are never compared by key. A marker
-//! begins to age once no batch of its transaction is left, and then goes like a tombstone: after its retention time,
-//! and only if every replica has it. A replica that had the batches and missed the marker would count them to the
-//! producer's next transaction.
+//! begins to age once no batch of its transaction is left, and is then removed like a tombstone: after its retention
+//! time, and only if every replica has it. A replica that had the batches and missed the marker would assign them to
+//! the producer's next transaction.
 //!
 //! Known limitation: a commit marker stays only for `delete.retention.ms`, since a busy producer's markers of seven
 //! days would outweigh a compacted log. A new replica may continue with a second leader whose cleaner is further ahead
-//! than that. It then keeps superseded records without their marker. Its stable end stays there, and with it its
-//! retention, its compaction and its readers of committed records, until the producer's next marker arrives or the
-//! replica leads and sweeps. Other replicas go on.
+//! than that. It then keeps superseded records without their marker. Its last stable offset stays there, and with it
+//! its retention, its compaction and its readers of committed records, until the producer's next marker arrives or the
+//! replica leads and sweeps. Other replicas are not affected.
 
 use super::keys::KeyMap;
 use super::transactions::{AbortedBatches, Remains, Unfinished};
@@ -40,12 +40,14 @@ use strandline_record::{
 const ABORT_RETENTION_MIN_MS: i64 = 7 * 86_400_000;
 
 /// Decodes a batch and checks that every record can be read.
-pub fn open(batch: &Bytes) -> Result<DecodedBatch, BatchError> {
+pub fn decode_checked(batch: &Bytes) -> Result<DecodedBatch, BatchError> {
     let decoded = decode_verified_batch(
         batch.clone(),
         DecodeLimits { max_decompressed_bytes: KEYED_DECOMPRESSED_MAX },
     )?;
-    decoded.iter().try_for_each(|record| record.map(|_| ()))?;
+    for record in decoded.iter() {
+        record?;
+    }
     Ok(decoded)
 }
 
@@ -62,7 +64,7 @@ pub struct Rules<'a> {
     pub tombstone_bound: Offset,
     /// Base offsets of the batches by which producers are remembered.
     pub remembered: &'a BTreeSet<Offset>,
-    /// Producers whose last marker may yet be truncated. An earlier one is the last one then, so all of theirs stay.
+    /// Producers whose last marker may yet be truncated. An earlier marker is then the last, so all their markers stay.
     pub undecided: &'a BTreeSet<ProducerId>,
     /// The present time. While it is unknown, no tombstone is removed, and none begins to age.
     pub now_ms: i64,
@@ -120,11 +122,15 @@ pub struct Filter {
     /// End of the last batch from which an expired tombstone or marker was removed.
     pub purged_to: Offset,
     unfinished: Unfinished,
+    /// End of the last batch.
+    end: Offset,
 }
 
 impl Filter {
     /// Decides on one batch, which must be whole and intact.
     pub fn decide(&mut self, rules: &Rules, header: &BatchHeader, batch: &Bytes) -> BatchAction {
+        assert!(self.end <= header.base_offset(), "a pass goes from low offsets to high ones");
+        self.end = header.next_offset();
         if header.is_filler() {
             // A repair must be able to tell a loss from compaction.
             return if replaces_lost_records(header) { BatchAction::Keep } else { BatchAction::Remove };
@@ -138,9 +144,10 @@ impl Filter {
     }
 
     fn decide_marker(&mut self, rules: &Rules, header: &BatchHeader, batch: &Bytes) -> BatchAction {
-        let Some(marker) = Marker::from_batch(batch).filter(|_| header.is_transactional()) else {
+        if !header.is_transactional() {
             return BatchAction::Keep;
-        };
+        }
+        let Some(marker) = Marker::from_batch(batch) else { return BatchAction::Keep };
         let remains = self.unfinished.end(marker.producer);
         let offset = header.base_offset();
         let may_be_last = rules.remembered.contains(&offset) || rules.undecided.contains(&marker.producer);
@@ -151,14 +158,16 @@ impl Filter {
         if remains == Remains::Batches || header.delete_horizon().is_some() || rules.now_ms == TIME_UNKNOWN {
             return BatchAction::Keep;
         }
-        let Ok(decoded) = open(batch) else { return BatchAction::Keep };
+        let Ok(decoded) = decode_checked(batch) else { return BatchAction::Keep };
         let retention_ms = match marker.outcome {
             TransactionOutcome::Committed => rules.delete_retention_ms,
             TransactionOutcome::Aborted => rules.delete_retention_ms.max(ABORT_RETENTION_MIN_MS),
         };
         let mut builder = BatchBuilder::rewrite(header);
         builder.set_delete_horizon(rules.now_ms.saturating_add(retention_ms));
-        decoded.iter().flatten().for_each(|record| builder.append_record(&record));
+        for record in decoded.iter().flatten() {
+            builder.append_record(&record);
+        }
         BatchAction::Replace(builder.build())
     }
 
@@ -171,18 +180,21 @@ impl Filter {
         if header.base_offset() >= rules.mapped_to {
             return Some(BatchAction::Keep);
         }
-        let Ok(decoded) = open(batch) else {
+        let Ok(decoded) = decode_checked(batch) else {
             self.unreadable = true;
             return Some(BatchAction::Keep);
         };
         // Two passes over the records need less memory than one that keeps all of them.
         let mut kept = 0u64;
-        let mut tombstones = false;
+        let mut has_tombstones = false;
         let mut removed = 0u64;
         for record in decoded.iter().flatten() {
-            match self.judge(rules, header, &record) {
+            match self.decide_record(rules, header, &record) {
                 RecordAction::Keep => kept += 1,
-                RecordAction::KeepTombstone => (kept, tombstones) = (kept + 1, true),
+                RecordAction::KeepTombstone => {
+                    kept += 1;
+                    has_tombstones = true;
+                }
                 RecordAction::Remove => removed += 1,
             }
         }
@@ -193,20 +205,20 @@ impl Filter {
             self.removed += removed;
             return None;
         }
-        // Only once the whole batch was seen, so that each of its tombstones stays for the full time.
-        let notes_horizon = rules.now_ms != TIME_UNKNOWN
-            && tombstones
+        // The horizon is set only when the map covers the whole batch, so that each tombstone stays for the full time.
+        let sets_horizon = rules.now_ms != TIME_UNKNOWN
+            && has_tombstones
             && header.delete_horizon().is_none()
             && header.last_offset() < rules.mapped_to;
-        if removed == 0 && !notes_horizon {
+        if removed == 0 && !sets_horizon {
             return Some(BatchAction::Keep);
         }
         let mut builder = BatchBuilder::rewrite(header);
-        if notes_horizon {
+        if sets_horizon {
             builder.set_delete_horizon(rules.now_ms.saturating_add(rules.delete_retention_ms));
         }
         for record in decoded.iter().flatten() {
-            if self.judge(rules, header, &record) != RecordAction::Remove {
+            if self.decide_record(rules, header, &record) != RecordAction::Remove {
                 builder.append_record(&record);
             }
         }
@@ -214,10 +226,11 @@ impl Filter {
         Some(BatchAction::Replace(builder.build()))
     }
 
-    fn judge(&self, rules: &Rules, header: &BatchHeader, record: &Record) -> RecordAction {
-        let Some(key) = record.key.as_ref().filter(|_| record.offset < rules.mapped_to) else {
+    fn decide_record(&self, rules: &Rules, header: &BatchHeader, record: &Record) -> RecordAction {
+        if record.offset >= rules.mapped_to {
             return RecordAction::Keep;
-        };
+        }
+        let Some(key) = &record.key else { return RecordAction::Keep };
         if rules.keys.last(key).is_some_and(|last| last > record.offset) {
             return RecordAction::Remove;
         }

@@ -66,6 +66,7 @@ impl KeyMap {
                 return false;
             }
             self.used += 1;
+            assert!(self.used < self.slots.len(), "a slot stays empty, so that every search ends");
         }
         self.slots[at] = Slot { hash, offset: offset.get() };
         true
@@ -74,7 +75,7 @@ impl KeyMap {
     /// Returns the last offset of `key`.
     pub fn last(&self, key: &[u8]) -> Option<Offset> {
         let slot = self.slots[self.find(self.hash(key))];
-        (slot.offset != EMPTY).then_some(Offset(slot.offset))
+        if slot.offset == EMPTY { None } else { Some(Offset(slot.offset)) }
     }
 }
 

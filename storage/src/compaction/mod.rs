@@ -1,5 +1,5 @@
 //! Compaction (`cleanup.policy=compact`) keeps only the last record of each key, among the records below the
-//! stable end and outside the active segment. Offsets never change.
+//! last stable offset and outside the active segment. Offsets never change.
 //!
 //! ```text
 //!  Store::compact (budget in bytes, periodically) ──wakes──► worker ──► a pass over the log that needs it most
@@ -12,7 +12,7 @@
 //! * A segment's bytes never change. The remaining records of some segments are written to a new file, and
 //!   the list of segments in memory then refers to that file. Until a checkpoint lists it, a crash finds the
 //!   old segments, whose files all still exist (they are removed only after that checkpoint), and the start
-//!   removes the new file as an unknown one. So there is no third state, and no journal entry is needed:
+//!   removes the new file because it is not listed. So there is no third state, and no journal entry is needed:
 //!   compaction changes nothing that journal entries depend on. Batch ends in a compacted segment are also
 //!   batch ends in the segments that it replaced.
 //! * Files of compacted segments have their own range of numbers ([`crate::numbers`]). For a log
@@ -22,13 +22,13 @@
 //!   one leader epoch. Base offsets are outside the checksums of batches, and they are checked by the rule
 //!   that each batch begins where the previous one ends, on disk as in replication. Fillers also preserve the
 //!   starts of leader epochs.
-//! * Nothing at or above the stable end is touched, nor anything that changes while the pass runs: a pass
+//! * Nothing at or above the last stable offset is touched, nor anything that changes while the pass runs: a pass
 //!   ends when one of its segments is truncated or dropped.
 //! * No pass runs while the log has a hole, or continues after a repair. The lost record may be the one that supersedes.
 //! * A batch by which a producer is remembered (its last five) keeps its header, so the state derived from
 //!   the log is the same before and after. Its last marker stays too.
 //! * A pass removes all aborted records from the log start on, so a compacted segment lists no aborted transactions. A
-//!   marker goes in a later pass than the last batch of its transaction ([`filter`]).
+//!   marker is removed in a later pass than the last batch of its transaction ([`filter`]).
 
 mod error;
 mod filter;
@@ -58,7 +58,7 @@ pub struct CompactionStats {
     pub passes: u64,
     /// Passes that ended early because the log changed, was found damaged or could not be written.
     pub abandoned: u64,
-    /// Those of the abandoned passes that ended with a disk error or for lack of space.
+    /// The abandoned passes that ended with a disk error or for lack of space.
     pub errors: u64,
     pub bytes_read: u64,
     pub bytes_written: u64,

@@ -31,15 +31,11 @@ pub struct Output {
 impl Output {
     /// Creates the segment for the remaining records of `replaced`, which must be adjacent.
     pub fn create(log: &PartitionLog, replaced: &[Segment]) -> Result<Output, PassError> {
+        assert!(replaced.iter().all(|segment| segment.closed), "only closed segments are compacted");
         let shared = &log.shared;
         let bytes: u64 = replaced.iter().map(|segment| segment.bytes).sum();
-        let needed = shared.config.reserved_bytes.saturating_add(bytes);
-        let space = || shared.volumes.space(&*shared.disk).map_err(PassError::Failed);
-        if space()?.free_bytes < needed {
-            shared.reclaim.finish();
-            if space()?.free_bytes < needed {
-                return Err(PassError::NoSpace);
-            }
+        if !reclaim::make_room(shared, bytes).map_err(PassError::Failed)? {
+            return Err(PassError::NoSpace);
         }
         let (number, interval_bytes) = {
             let mut inner = log.lock();
@@ -113,21 +109,27 @@ impl Output {
         check_kept(&*self.file, 0..self.segment.bytes).map_err(PassError::Fatal)?;
         // State of the producers at the end of the replaced segments, if it was stored.
         let old = index::read(&*shared.disk, &index_path(shared, tp, last), last);
-        let mut producers = old.filter(|file| file.end == last.end).and_then(|file| file.producers);
+        let mut producers = match old {
+            Some(file) if file.end == last.end => file.producers,
+            _ => None,
+        };
         if let Some(producers) = &mut producers {
             // No aborted batch is left before a marker of this segment.
             producers.transactions.clear_aborted();
         }
         store_index(shared, tp, &self.segment, &self.index, producers.as_ref());
         let mut inner = log.lock();
-        let same = inner.compaction_revision() == Some(revision);
-        if same && inner.replace_segments(shared, tp, replaced, self.segment) {
-            inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to);
-            inner.check_invariants();
-            Ok(written)
-        } else {
-            Err(PassError::Changed)
+        if inner.compaction_revision() != Some(revision) {
+            return Err(PassError::Changed);
         }
+        assert!(inner.damage.holes.is_empty(), "a log with a hole is not compacted");
+        let is_replaced = inner.replace_segments(shared, tp, replaced, self.segment);
+        if !is_replaced {
+            return Err(PassError::Changed);
+        }
+        inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to);
+        inner.check_invariants();
+        Ok(written)
     }
 
     /// Removes the file of a segment that did not become part of the log.

@@ -11,7 +11,7 @@
 //! already gone, in the same checkpoint or in an earlier one.
 
 use super::error::PassError;
-use super::filter::{BatchAction, Filter, Rules, open};
+use super::filter::{BatchAction, Filter, Rules, decode_checked};
 use super::keys::KeyMap;
 use super::output::Output;
 use super::plan::{Candidate, LogView, candidate, groups};
@@ -37,9 +37,16 @@ pub struct PassCost {
 }
 
 impl PassCost {
-    fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.read + self.written
     }
+}
+
+/// The state of a pass after a step.
+#[derive(Clone, Copy, Debug)]
+pub enum PassProgress {
+    BudgetSpent,
+    Complete,
 }
 
 /// The log as it was when the pass began.
@@ -95,9 +102,10 @@ pub struct Pass {
     stage: Stage,
 }
 
-/// Returns what a pass over the log would cover, if one is due.
+/// Returns the part of the log that a pass would cover, if a pass is due.
 pub fn due(inner: &Inner, now_ms: i64) -> Option<Candidate> {
-    let config = inner.config.compaction.as_ref().filter(|_| inner.compaction_revision().is_some())?;
+    let config = inner.config.compaction.as_ref()?;
+    inner.compaction_revision()?;
     let view = LogView { start: inner.start, compacted_to: inner.compacted_to, bound: inner.removal_bound() };
     candidate(inner.segments.iter(), view, config, now_ms)
 }
@@ -105,13 +113,29 @@ pub fn due(inner: &Inner, now_ms: i64) -> Option<Candidate> {
 impl Inner {
     /// A number that must stay the same during a pass. `None`: the log cannot be compacted now.
     pub(super) fn compaction_revision(&self) -> Option<u64> {
-        (self.usable().is_ok() && self.damage.holes.is_empty()).then_some(self.truncations + self.repairs)
+        if self.usable().is_err() || !self.damage.holes.is_empty() {
+            return None;
+        }
+        Some(self.truncations + self.repairs)
     }
 }
 
 impl Source {
     fn begin(&self, segment: usize) -> BatchPosition {
         BatchPosition { segment, position: 0, offset: self.segments[segment].base }
+    }
+
+    /// Converts the error of a read at `offset`. If the bytes are unreadable, the log is told to read them again.
+    fn note_read_error(&self, segment: &Segment, offset: Offset, error: io::Error) -> PassError {
+        match read_fault(&self.log.shared, error, offset) {
+            StorageFault::Damaged(offset) => PassError::Damaged(segment.number, offset),
+            StorageFault::Unreadable(from, error) => {
+                self.log.note_unreadable(&mut self.log.lock(), from, &error);
+                PassError::Failed(error)
+            }
+            StorageFault::Full => PassError::NoSpace,
+            StorageFault::Io(error) => PassError::Failed(error),
+        }
     }
 
     /// Checks batches and passes them to `visit` until it breaks, the budget is spent or the segment ends.
@@ -124,44 +148,39 @@ impl Source {
         mut visit: impl FnMut(&mut PassCost, &BatchHeader, Bytes) -> Result<ControlFlow<()>, PassError>,
     ) -> Result<bool, PassError> {
         let segment = &self.segments[place.segment];
-        let shared = &self.log.shared;
         let tp = self.log.topic_partition();
-        let damaged = |offset: Offset| PassError::Damaged(segment.number, offset);
-        let lost = |error: io::Error, offset| match read_fault(shared, error, offset) {
-            StorageFault::Damaged(offset) => damaged(offset),
-            StorageFault::Unreadable(from, error) => {
-                self.log.note_unreadable(&mut self.log.lock(), from, &error);
-                PassError::Failed(error)
-            }
-            StorageFault::Full => PassError::NoSpace,
-            StorageFault::Io(error) => PassError::Failed(error),
+        let file = match open_segment(&self.log.shared, tp, segment) {
+            Ok(file) => file,
+            Err(error) => return Err(self.note_read_error(segment, place.offset, error)),
         };
-        let file = open_segment(shared, tp, segment).map_err(|error| lost(error, place.offset))?;
         let begin = place.position;
         let mut scanner = Scanner::new(&*file, begin, segment.bytes, place.offset, true);
         let mut ended = false;
         while cost.bytes() < budget {
-            let Some(next) = scanner.next_batch().map_err(|error| lost(error, place.offset))? else {
-                if place.offset != segment.end {
-                    return Err(damaged(place.offset));
+            let (position, header) = match scanner.next_batch() {
+                Ok(Some(Ok(batch))) => batch,
+                Ok(Some(Err(bad))) => {
+                    tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "compaction found damage");
+                    return Err(PassError::Damaged(segment.number, place.offset));
                 }
-                ended = true;
-                break;
+                Ok(None) if place.offset == segment.end => {
+                    ended = true;
+                    break;
+                }
+                Ok(None) => return Err(PassError::Damaged(segment.number, place.offset)),
+                Err(error) => return Err(self.note_read_error(segment, place.offset, error)),
             };
-            let (position, header) = next.map_err(|bad| {
-                tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "compaction found damage");
-                damaged(place.offset)
-            })?;
             // The epoch is outside the checksum, so it is compared here. Epochs below the log start are no
             // longer known.
             let base = header.base_offset();
             let readable = header.next_offset() > self.start;
             if readable && self.epochs.at(base.max(self.start)) != Some(header.leader_epoch()) {
-                return Err(damaged(base));
+                return Err(PassError::Damaged(segment.number, base));
             }
             let batch = Bytes::copy_from_slice(scanner.batch_bytes(position, header.size_in_bytes()));
             cost.read += batch.len() as u64;
-            (place.position, place.offset) = (scanner.position(), header.next_offset());
+            place.position = scanner.position();
+            place.offset = header.next_offset();
             if visit(cost, &header, batch)?.is_break() {
                 break;
             }
@@ -178,14 +197,11 @@ impl Pass {
         let tp = log.topic_partition();
         let mut inner = log.lock();
         let Some(Candidate { segments, dirty_from, .. }) = due(&inner, now_ms) else { return Ok(None) };
-        let config = inner.config.compaction.expect("it is compacted");
-        let end = segments.last().map_or(dirty_from, |last| last.end);
-        let loaded = inner.load(shared, tp).map(|loaded| {
-            let remembered = loaded.producers.remembered().filter(|base| *base < end).collect();
-            (remembered, loaded.producers.transactions.with_undecided_marker().collect())
-        });
-        let (remembered, undecided) = match loaded {
-            Ok(found) => found,
+        let config = inner.config.compaction.expect("a pass is due only for a compacted log");
+        let end = segments.last().expect("a candidate has a dirty segment").end;
+        assert!(end <= inner.removal_bound(), "nothing at or above the last stable offset is compacted");
+        let producers = match inner.load(shared, tp) {
+            Ok(loaded) => &loaded.producers,
             Err(StorageFault::Damaged(from)) => {
                 log.note_suspect(&mut inner, from);
                 return Err(PassError::Changed);
@@ -197,6 +213,8 @@ impl Pass {
             Err(StorageFault::Full) => return Err(PassError::NoSpace),
             Err(StorageFault::Io(error)) => return Err(PassError::Failed(error)),
         };
+        let remembered = producers.remembered().filter(|base| *base < end).collect();
+        let undecided = producers.transactions.with_undecided_marker().collect();
         let first = segments.iter().position(|segment| segment.end > dirty_from).unwrap_or_default();
         let dirty = u64::try_from(end.get() - dirty_from.get()).unwrap_or_default();
         let source = Source { log: log.clone(), segments, epochs: inner.epochs.clone(), start: inner.start };
@@ -221,29 +239,24 @@ impl Pass {
         &self.source.log
     }
 
-    /// Continues until about `budget` bytes were read and written. `true`: the pass is complete.
-    pub fn step(&mut self, budget: u64, cost: &mut PassCost) -> Result<bool, PassError> {
+    /// Continues until about `budget` bytes were read and written.
+    pub fn step(&mut self, budget: u64, cost: &mut PassCost) -> Result<PassProgress, PassError> {
         while cost.bytes() < budget {
-            let done = match &mut self.stage {
-                Stage::Map(_) => {
-                    self.map(budget, cost)?;
-                    false
+            match &self.stage {
+                Stage::Map(_) => self.map(budget, cost)?,
+                Stage::Clean { groups, .. } if groups.is_empty() => {
+                    self.complete()?;
+                    return Ok(PassProgress::Complete);
                 }
-                Stage::Clean { groups, .. } if groups.is_empty() => true,
-                Stage::Clean { .. } => {
-                    self.clean(budget, cost)?;
-                    false
-                }
-            };
-            if done {
-                return self.complete().map(|()| true);
+                Stage::Clean { .. } => self.clean(budget, cost)?,
             }
         }
-        Ok(false)
+        Ok(PassProgress::BudgetSpent)
     }
 
+    /// Adds the keys of the current segment to the map. Begins to clean when the map is full or complete.
     fn map(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
-        let Stage::Map(place) = &mut self.stage else { return Ok(()) };
+        let Stage::Map(place) = &mut self.stage else { unreachable!("the pass is mapping") };
         self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
         let keys = &mut self.keys;
         let aborted = &self.aborted;
@@ -253,9 +266,11 @@ impl Pass {
             if header.next_offset() <= dirty_from || header.is_control() || aborted.contains(header) {
                 return Ok(ControlFlow::Continue(()));
             }
-            let Ok(decoded) = open(&batch) else { return Ok(ControlFlow::Continue(())) };
+            let Ok(decoded) = decode_checked(&batch) else { return Ok(ControlFlow::Continue(())) };
             for record in decoded.iter().flatten().filter(|record| record.offset >= dirty_from) {
-                if record.key.is_some_and(|key| !keys.put(&key, record.offset)) {
+                let Some(key) = &record.key else { continue };
+                let has_room = keys.put(key, record.offset);
+                if !has_room {
                     // Leaves the whole batch to the next pass, unless this pass would then make no progress.
                     let base = header.base_offset();
                     full_at = Some(if base > dirty_from { base } else { record.offset });
@@ -275,16 +290,22 @@ impl Pass {
         }
         let covered = self.source.segments.partition_point(|segment| segment.base < self.mapped_to);
         let groups = groups(&self.source.segments[..covered], self.segment_bytes).into();
-        let (filter, before_group) = Default::default();
-        self.stage = Stage::Clean { groups, place: self.source.begin(0), output: None, filter, before_group };
+        self.stage = Stage::Clean {
+            groups,
+            place: self.source.begin(0),
+            output: None,
+            filter: Filter::default(),
+            before_group: Filter::default(),
+        };
         Ok(())
     }
 
+    /// Filters the batches of the current segment. Installs the output at the end of a group.
     fn clean(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
         let Stage::Clean { groups, place, output, filter, before_group } = &mut self.stage else {
-            return Ok(());
+            unreachable!("the pass is cleaning")
         };
-        let Some(group) = groups.front().cloned() else { return Ok(()) };
+        let group = groups.front().expect("a group is left").clone();
         let replaced = &self.source.segments[group.clone()];
         if output.is_none() && replaced.len() > 1 {
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
@@ -318,7 +339,7 @@ impl Pass {
             Ok(ControlFlow::Continue(()))
         })?;
         if begin_output {
-            // Starts this segment again, now that some of it must be removed.
+            // Some batch of this segment changes, so the segment is read again from its start.
             filter.clone_from(before_group);
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
             *place = self.source.begin(group.start);

@@ -2,7 +2,7 @@
 //! Pure.
 //!
 //! ```text
-//!  log start        compacted to                                      stable end       log end
+//!  log start        compacted to                                  last stable offset   log end
 //!      │   clean         │        dirty         │  too young │ not closed │
 //!      ├─────────────────┼──────────────────────┼────────────┼────────────┤
 //!      └────────── what one pass covers ────────┘
@@ -34,32 +34,37 @@ pub struct LogView {
     pub start: Offset,
     /// End of the records covered by earlier passes.
     pub compacted_to: Offset,
-    /// The stable end as far as it is known; nothing at or above it is touched.
+    /// The last stable offset as far as it is known; nothing at or above it is touched.
     pub bound: Offset,
 }
 
-/// Returns what a pass over this log would cover, if one is due.
+/// Returns the part of this log that a pass would cover, if a pass is due.
 pub fn candidate<'a>(
     segments: impl Iterator<Item = &'a Segment>,
     view: LogView,
     config: &CompactionConfig,
     now_ms: i64,
 ) -> Option<Candidate> {
-    let settled = |segment: &&Segment| {
+    let eligible = segments.take_while(|segment| {
         segment.closed
             && segment.end <= view.bound
             && age_ms(now_ms, segment.newest_append_ms) >= config.min_lag_ms
-    };
-    let segments: Vec<Segment> = segments.take_while(settled).copied().collect();
+    });
+    let segments: Vec<Segment> = eligible.copied().collect();
     let dirty_from = view.compacted_to.max(view.start);
     let first_dirty = segments.iter().position(|segment| segment.end > dirty_from)?;
-    let bytes = |segments: &[Segment]| segments.iter().map(|segment| u128::from(segment.bytes)).sum::<u128>();
-    let dirty = bytes(&segments[first_dirty..]);
-    let all = bytes(&segments);
+    let dirty = total_bytes(&segments[first_dirty..]);
+    let all = total_bytes(&segments);
     let dirty_ppm = (dirty * 1_000_000 / all.max(1)) as u32;
     let overdue = age_ms(now_ms, segments[first_dirty].first_append_ms) > config.max_lag_ms;
-    let due = overdue || dirty_ppm > config.min_dirty_ppm;
-    due.then_some(Candidate { segments, dirty_from, overdue, dirty_ppm })
+    if !overdue && dirty_ppm <= config.min_dirty_ppm {
+        return None;
+    }
+    Some(Candidate { segments, dirty_from, overdue, dirty_ppm })
+}
+
+fn total_bytes(segments: &[Segment]) -> u128 {
+    segments.iter().map(|segment| u128::from(segment.bytes)).sum()
 }
 
 /// Groups adjacent segments to be merged into one: as many as fit into `segment_bytes` before anything is

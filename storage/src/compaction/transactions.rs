@@ -19,7 +19,7 @@ pub struct AbortedBatches {
 }
 
 impl AbortedBatches {
-    /// Looks up the transactions of `segment`, unless they are known. It must be below the stable end.
+    /// Looks up the transactions of `segment`, unless they are known. It must be below the last stable offset.
     pub fn load(&mut self, log: &Arc<PartitionLog>, segment: &Segment) -> Result<(), PassError> {
         if self.segment != Some(segment.number) {
             let aborted = log.aborted(segment.base..segment.end).map_err(|error| match error {
@@ -37,7 +37,10 @@ impl AbortedBatches {
 
     /// Whether a batch of records belongs to an aborted transaction.
     pub fn contains(&self, header: &BatchHeader) -> bool {
-        let Some(stamp) = header.producer().filter(|_| header.is_transactional()) else { return false };
+        if !header.is_transactional() {
+            return false;
+        }
+        let Some(stamp) = header.producer() else { return false };
         let base = header.base_offset();
         let next_abort = self.first_offsets.range((stamp.id, base)..).next();
         next_abort.is_some_and(|((producer, _), first_offset)| *producer == stamp.id && *first_offset <= base)
@@ -63,7 +66,9 @@ pub struct Unfinished {
 impl Unfinished {
     /// Notes whether a batch of records stays in its transaction.
     pub fn note(&mut self, header: &BatchHeader, stays: bool) {
-        if let Some(stamp) = header.producer().filter(|_| header.is_transactional()) {
+        if header.is_transactional()
+            && let Some(stamp) = header.producer()
+        {
             let remains = self.remains.entry(stamp.id).or_insert(Remains::Removed);
             if stays {
                 *remains = Remains::Batches;

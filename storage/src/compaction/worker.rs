@@ -1,7 +1,7 @@
 //! The compaction worker: chooses the logs and runs the passes, one budget at a time.
 
 use super::error::PassError;
-use super::pass::{Pass, PassCost, due};
+use super::pass::{Pass, PassCost, PassProgress, due};
 use super::{Shared, WorkRequest};
 use crate::log::PartitionLog;
 use crate::worker::Worker;
@@ -27,16 +27,24 @@ impl CompactionWorker {
         CompactionWorker { shared, pass: None, tried: BTreeSet::new(), looking: false }
     }
 
-    /// Returns the log that needs compaction most: an overdue one, otherwise the one with the largest dirty
-    /// share.
-    fn choose(&self, now_ms: i64) -> Option<Arc<PartitionLog>> {
-        let logs = self.shared.all_logs().into_iter();
-        let due = logs.filter(|log| !self.tried.contains(&log.topic_partition())).filter_map(|log| {
+    /// Returns the log that needs compaction most: an overdue log, otherwise the log with the largest dirty share. The
+    /// search ends when no log is due, until the next request to look.
+    fn next_log(&mut self, now_ms: i64) -> Option<Arc<PartitionLog>> {
+        if !self.looking {
+            return None;
+        }
+        let mut due_logs = Vec::new();
+        for log in self.shared.all_logs() {
+            if self.tried.contains(&log.topic_partition()) {
+                continue;
+            }
             log.restore_transactions();
-            let found = due(&log.lock(), now_ms)?;
-            Some((Reverse((found.overdue, found.dirty_ppm)), log))
-        });
-        due.min_by_key(|(urgency, log)| (*urgency, log.topic_partition())).map(|(_, log)| log)
+            let Some(candidate) = due(&log.lock(), now_ms) else { continue };
+            due_logs.push((Reverse((candidate.overdue, candidate.dirty_ppm)), log));
+        }
+        self.looking = !due_logs.is_empty();
+        let (_, log) = due_logs.into_iter().min_by_key(|(urgency, log)| (*urgency, log.topic_partition()))?;
+        Some(log)
     }
 
     fn work(&mut self) -> Result<(), io::Error> {
@@ -47,14 +55,20 @@ impl CompactionWorker {
             self.looking = true;
         }
         let mut cost = PassCost::default();
-        while cost.read + cost.written < budget_bytes && !self.shared.is_stopped() {
-            if self.pass.is_none() && !self.begin(self.shared.time(now_ms))? {
-                break;
+        while cost.bytes() < budget_bytes && !self.shared.is_stopped() {
+            if self.pass.is_none() {
+                let wall_ms = self.shared.time(now_ms);
+                let Some(log) = self.next_log(wall_ms) else { break };
+                self.tried.insert(log.topic_partition());
+                match Pass::begin(&log, wall_ms) {
+                    Ok(pass) => self.pass = pass,
+                    Err(reason) => self.note_abandoned(&log, reason)?,
+                }
             }
             let Some(mut pass) = self.pass.take() else { continue };
             match pass.step(budget_bytes, &mut cost) {
-                Ok(false) => self.pass = Some(pass),
-                Ok(true) => {
+                Ok(PassProgress::BudgetSpent) => self.pass = Some(pass),
+                Ok(PassProgress::Complete) => {
                     let mut stats = self.shared.compaction.stats.lock();
                     stats.passes += 1;
                     stats.last_pass_ms = Some(now_ms);
@@ -66,7 +80,7 @@ impl CompactionWorker {
                     pass.abandon();
                     // A request to look may have come during the pass. The other logs get their turns first.
                     self.tried.insert(log.topic_partition());
-                    self.abandoned(&log, reason)?;
+                    self.note_abandoned(&log, reason)?;
                 }
             }
         }
@@ -84,41 +98,21 @@ impl CompactionWorker {
         Ok(())
     }
 
-    /// Begins a pass for the next log that may need one. `false`: there is no such log.
-    fn begin(&mut self, now_ms: i64) -> io::Result<bool> {
-        if !self.looking {
-            return Ok(false);
-        }
-        let Some(log) = self.choose(now_ms) else {
-            self.looking = false;
-            return Ok(false);
-        };
-        self.tried.insert(log.topic_partition());
-        match Pass::begin(&log, now_ms) {
-            Ok(pass) => self.pass = pass,
-            Err(reason) => self.abandoned(&log, reason)?,
-        }
-        Ok(true)
-    }
-
     /// Records the early end of a pass. Returns an error only for a failed sync, which is fatal.
-    fn abandoned(&self, log: &Arc<PartitionLog>, reason: PassError) -> io::Result<()> {
+    fn note_abandoned(&self, log: &Arc<PartitionLog>, reason: PassError) -> io::Result<()> {
         let tp = log.topic_partition();
-        let error = match reason {
+        let is_error = match reason {
             PassError::Changed => false,
             PassError::Damaged(number, from) => {
-                let inner = log.lock();
                 // A file that was truncated or removed meanwhile is not evidence of damage.
-                if inner.segments.iter().any(|segment| segment.number == number && segment.end > from) {
-                    drop(inner);
-                    if log.locate(from, false).is_err() {
-                        log.note_suspect(&mut log.lock(), from);
-                    }
+                let is_listed = log.lock().segments.iter().any(|it| it.number == number && it.end > from);
+                if is_listed && log.locate(from, false).is_err() {
+                    log.note_suspect(&mut log.lock(), from);
                 }
                 false
             }
             PassError::NoSpace => {
-                // The last measurement of the disk may still show room, and under a quota each one does.
+                // The last measurement of the disk may still show room, and under a quota it always does.
                 self.shared.reclaim.finish();
                 tracing::warn!(log = %tp, "not enough disk space to compact the log");
                 true
@@ -131,7 +125,7 @@ impl CompactionWorker {
         };
         let mut stats = self.shared.compaction.stats.lock();
         stats.abandoned += 1;
-        stats.errors += u64::from(error);
+        stats.errors += u64::from(is_error);
         Ok(())
     }
 }
