@@ -2,6 +2,7 @@
 //! exit codes and HTTP statuses to their callers.
 #![warn(missing_docs)]
 
+mod access_rule;
 mod draft;
 mod error;
 pub mod event;
@@ -9,5 +10,6 @@ pub mod filter;
 pub mod preview;
 pub mod queues;
 
+pub use access_rule::AccessRule;
 pub use draft::Draft;
 pub use error::{OperationCause, OperationError};

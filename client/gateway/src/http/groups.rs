@@ -285,7 +285,7 @@ pub(crate) async fn delete(
     no_body(&request)?;
     if params.dry_run {
         let admin = app.client().admin();
-        let preview = access::PREVIEW_CHECKS.scope(preview::delete_group(&admin, &group)).await?;
+        let preview = preview::delete_group(&admin, access::PREVIEW_CHECKS, &group).await?;
         return Ok(Json(preview).into_response());
     }
     app.client().admin().delete_group(&group).await?;

@@ -40,7 +40,6 @@ mod typed;
 mod upload;
 mod values;
 
-pub use admin::AccessRule;
 pub use declared::no_body;
 
 use crate::app::AppState;

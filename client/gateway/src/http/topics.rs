@@ -205,7 +205,7 @@ pub(crate) async fn delete(
     no_body(&request)?;
     if params.dry_run {
         let admin = app.client().admin();
-        let preview = access::PREVIEW_CHECKS.scope(preview::delete_topic(&admin, &name)).await?;
+        let preview = preview::delete_topic(&admin, access::PREVIEW_CHECKS, &name).await?;
         return Ok(Json(preview).into_response());
     }
     app.client().admin().delete_topic(&name).await?;

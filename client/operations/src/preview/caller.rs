@@ -1,7 +1,7 @@
-//! Limits a preview to the things that its caller may see.
+//! Limits a preview to the resources that its caller may see.
 //!
-//! A command makes its calls as itself, so the nodes check it. A gateway makes them for another user, and supplies
-//! the checks. Invariant: a preview for another user without [`CallerChecks`] passes no check.
+//! A command makes its calls as itself, so the nodes check it. A gateway makes them on behalf of another user, and
+//! supplies the checks.
 
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use strandline_client::{AccessQuestion, AclOperation, AclResource, Admin};
 
 type Names = BTreeSet<String>;
 
-/// A gateway's checks of the caller of the current request.
+/// The permission checks for the user on whose behalf a preview runs. A client that acts for itself skips them.
 #[derive(Clone, Copy, Debug)]
 pub struct CallerChecks {
     /// Returns whether the caller has a permission; false if that is unknown.
@@ -18,50 +18,37 @@ pub struct CallerChecks {
     pub visible: fn(AclResource, Names) -> BoxFuture<'static, Option<Names>>,
 }
 
-tokio::task_local! {
-    static CHECKS: CallerChecks;
-}
-
 impl CallerChecks {
-    /// Runs a preview with these checks.
-    pub fn scope<F: Future>(self, preview: F) -> impl Future<Output = F::Output> {
-        CHECKS.scope(self, preview)
+    /// The checks for a client that acts for itself, such as a command. They allow nothing on behalf of another user.
+    pub const OWN_USER: CallerChecks =
+        CallerChecks { is_allowed: |_| Box::pin(async { false }), visible: |_, _| Box::pin(async { None }) };
+
+    /// Whether the caller has this permission on a topic.
+    pub(super) async fn may(self, admin: &Admin, operation: AclOperation, topic: &str) -> bool {
+        let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
+        admin.acts_for_itself() || (self.is_allowed)(question).await
     }
-}
 
-/// Whether the caller has this permission on a topic.
-pub(super) async fn may(admin: &Admin, operation: AclOperation, topic: &str) -> bool {
-    let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
-    is_allowed(admin, question).await
-}
-
-pub(super) async fn may_describe_cluster(admin: &Admin) -> bool {
-    let operation = AclOperation::Describe;
-    let question = AccessQuestion { operation, resource: AclResource::Cluster, name: String::new() };
-    is_allowed(admin, question).await
-}
-
-async fn is_allowed(admin: &Admin, question: AccessQuestion) -> bool {
-    if admin.acts_for_itself() {
-        return true;
+    pub(super) async fn may_describe_cluster(self, admin: &Admin) -> bool {
+        let operation = AclOperation::Describe;
+        let question = AccessQuestion { operation, resource: AclResource::Cluster, name: String::new() };
+        admin.acts_for_itself() || (self.is_allowed)(question).await
     }
-    let Ok(checks) = CHECKS.try_with(|checks| *checks) else { return false };
-    (checks.is_allowed)(question).await
-}
 
-/// Keeps the things whose names the caller may see.
-pub(super) async fn visible<T>(
-    admin: &Admin,
-    resource: AclResource,
-    mut things: Vec<T>,
-    name: impl Fn(&T) -> String,
-) -> Option<Vec<T>> {
-    if admin.acts_for_itself() {
-        return Some(things);
+    /// Keeps the items whose names the caller may see.
+    pub(super) async fn keep_visible<T>(
+        self,
+        admin: &Admin,
+        resource: AclResource,
+        mut items: Vec<T>,
+        name: impl Fn(&T) -> String,
+    ) -> Option<Vec<T>> {
+        if admin.acts_for_itself() {
+            return Some(items);
+        }
+        let names: Names = items.iter().map(&name).collect();
+        let visible_names = (self.visible)(resource, names).await?;
+        items.retain(|item| visible_names.contains(&name(item)));
+        Some(items)
     }
-    let checks = CHECKS.try_with(|checks| *checks).ok()?;
-    let names: Names = things.iter().map(&name).collect();
-    let visible_names = (checks.visible)(resource, names).await?;
-    things.retain(|thing| visible_names.contains(&name(thing)));
-    Some(things)
 }

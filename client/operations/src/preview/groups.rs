@@ -1,8 +1,7 @@
 //! The records that a group skips or reads again when its offsets are moved or deleted.
 
-use super::caller::visible;
 use super::usage::{Log, Offsets, WITHIN};
-use super::{Preview, plural, records};
+use super::{CallerChecks, Preview, plural, records};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use strandline_client::queue::QueueDescription;
@@ -161,19 +160,23 @@ pub fn move_group<'a>(
 }
 
 /// Previews the deletion of a group, which may be a share group, as in Kafka. Fails if it does not exist.
-pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Result<Preview, Error>> {
+pub fn delete_group<'a>(
+    admin: &'a Admin,
+    checks: CallerChecks,
+    group: &'a str,
+) -> BoxFuture<'a, Result<Preview, Error>> {
     Box::pin(async move {
         let members = match admin.describe_group(group).await {
             Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => {
                 let Ok(queue) = admin.describe_queue(group).await else { return Err(error) };
-                return Ok(delete_queue(admin, queue).await);
+                return Ok(delete_queue(admin, checks, queue).await);
             }
             described => described?.members.len(),
         };
         let committed = admin.group_offsets(group).await?;
         let count = async {
             let all: Vec<TopicPartition> = committed.keys().cloned().collect();
-            let seen = visible(admin, AclResource::Topic, all, |tp| tp.topic.to_string()).await?;
+            let seen = checks.keep_visible(admin, AclResource::Topic, all, |tp| tp.topic.to_string()).await?;
             let (log, _) = Log::around(admin, &seen, OffsetSpec::Earliest).await.ok()?;
             let mut read = 0;
             let mut unread = 0;
@@ -201,9 +204,10 @@ pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Resul
     })
 }
 
-async fn delete_queue(admin: &Admin, queue: QueueDescription) -> Preview {
-    let seen =
-        visible(admin, AclResource::Topic, queue.partitions, |it| it.partition.topic.to_string()).await;
+async fn delete_queue(admin: &Admin, checks: CallerChecks, queue: QueueDescription) -> Preview {
+    let seen = checks
+        .keep_visible(admin, AclResource::Topic, queue.partitions, |it| it.partition.topic.to_string())
+        .await;
     let unfinished: Option<i64> =
         seen.and_then(|seen| seen.into_iter().map(|it| it.status.map(|status| status.lag as i64)).sum());
     let loss = format!(

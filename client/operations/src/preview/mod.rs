@@ -72,13 +72,14 @@ impl Preview {
     async fn count(
         &mut self,
         admin: &Admin,
+        checks: CallerChecks,
         topic: &TopicDescription,
         log: Option<&Log>,
         cuts: Option<&Offsets>,
     ) {
         self.records = log.map(Log::records);
         self.deleted = log.zip(cuts).map(|(log, cuts)| distance(&log.starts, cuts));
-        (self.groups, self.groups_complete) = usage::readers(admin, &topic.name, log, cuts).await;
+        (self.groups, self.groups_complete) = usage::readers(admin, checks, &topic.name, log, cuts).await;
         if topic.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
             || topic.configs.get("dedup.key").is_some_and(|key| key != "none")
         {
@@ -89,12 +90,16 @@ impl Preview {
 }
 
 /// Previews the deletion of a topic. Fails if it does not exist.
-pub fn delete_topic<'a>(admin: &'a Admin, name: &'a str) -> BoxFuture<'a, Result<Preview, Error>> {
+pub fn delete_topic<'a>(
+    admin: &'a Admin,
+    checks: CallerChecks,
+    name: &'a str,
+) -> BoxFuture<'a, Result<Preview, Error>> {
     Box::pin(async move {
         let topic = admin.describe_topic(name).await?;
         let log = Log::of(admin, &topic).await;
         let mut preview = Preview::harmless();
-        preview.count(admin, &topic, log.as_ref(), log.as_ref().map(|log| &log.ends)).await;
+        preview.count(admin, checks, &topic, log.as_ref(), log.as_ref().map(|log| &log.ends)).await;
         preview.losses.push(format!(
             "Deletes {} in {}{}, the topic's settings, and the offsets of all groups in it.",
             records(preview.records),
@@ -131,11 +136,15 @@ impl Purge {
     }
 
     /// Previews the deletion.
-    pub fn preview<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<Preview, Error>> {
+    pub fn preview<'a>(
+        &'a self,
+        checks: CallerChecks,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<Preview, Error>> {
         Box::pin(async move {
             let topic = self.admin.describe_topic(topic).await?;
             let mut preview = Preview::harmless();
-            preview.count(&self.admin, &topic, Some(&self.log), Some(&self.cuts)).await;
+            preview.count(&self.admin, checks, &topic, Some(&self.log), Some(&self.cuts)).await;
             let partitions = plural(self.cuts.len() as i64, "partition");
             preview
                 .losses

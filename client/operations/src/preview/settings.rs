@@ -1,7 +1,7 @@
 //! The records that a change of a topic's settings deletes. A node has parsed the values and filled in the defaults.
 
 use super::usage::{self, Log, Offsets, distance};
-use super::{Preview, caller, compaction, duration, notes, part, records, size};
+use super::{CallerChecks, Preview, compaction, duration, notes, part, records, size};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use strandline_client::{
@@ -86,6 +86,7 @@ impl Cut {
     async fn offsets(
         self,
         admin: &Admin,
+        checks: CallerChecks,
         topic: &TopicDescription,
         log: &Log,
         now_ms: i64,
@@ -94,7 +95,7 @@ impl Cut {
             return usage::offsets(admin, topic, OffsetSpec::Timestamp(now_ms.saturating_sub(ms).max(0)))
                 .await;
         }
-        let sizes = usage::sizes(admin, topic).await?;
+        let sizes = usage::sizes(admin, checks, topic).await?;
         let cuts = sizes.into_iter().map(|(tp, tier)| {
             let Cut::Size(limit) = self else { return Some((tp, tier.local_start)) };
             let start = *log.starts.get(&tp)?;
@@ -129,6 +130,7 @@ impl Cut {
 /// Previews a change of settings. `named` has the keys that the request sets.
 pub fn change_settings<'a>(
     client: &'a Client,
+    checks: CallerChecks,
     change: &'a TopicChange,
     named: &'a [String],
 ) -> BoxFuture<'a, Preview> {
@@ -136,7 +138,7 @@ pub fn change_settings<'a>(
         let admin = client.admin();
         let before = Values(&change.before);
         let after = Values(&change.after);
-        let topic = match caller::may(&admin, AclOperation::Describe, &change.topic).await {
+        let topic = match checks.may(&admin, AclOperation::Describe, &change.topic).await {
             true => admin.describe_topic(&change.topic).await.ok(),
             false => None,
         };
@@ -162,7 +164,7 @@ pub fn change_settings<'a>(
         rules.extend(bytes.or(after.max_bytes().filter(|_| closes_sooner)).map(Cut::Size));
         rules.extend(ends_tiering.then_some(Cut::EndOfTiering));
         if compacts || !rules.is_empty() {
-            add_losses(&mut preview, client, topic.as_ref(), &rules, compacts).await;
+            add_losses(&mut preview, client, checks, topic.as_ref(), &rules, compacts).await;
         }
         let keeps_less = age.or(bytes).is_some() || ends_tiering || compacts_more;
         if !keeps_less && preview.deleted == Some(0) {
@@ -175,6 +177,7 @@ pub fn change_settings<'a>(
 async fn add_losses(
     preview: &mut Preview,
     client: &Client,
+    checks: CallerChecks,
     topic: Option<&TopicDescription>,
     rules: &[Cut],
     compacts: bool,
@@ -194,10 +197,10 @@ async fn add_losses(
     let all = Some(log.records());
     let mut cuts = log.starts.clone();
     let mut is_known = true;
-    let sizes = usage::sizes(&admin, topic).await;
+    let sizes = usage::sizes(&admin, checks, topic).await;
     let bytes = sizes.map(|all| all.values().map(|tier| total_bytes(topic, tier)).sum::<u64>());
     for rule in rules {
-        let mut own = rule.offsets(&admin, topic, &log, now_ms).await;
+        let mut own = rule.offsets(&admin, checks, topic, &log, now_ms).await;
         for (tp, cut) in own.iter_mut().flatten() {
             *cut = log.ends.get(tp).map_or(*cut, |end| (*end).min(*cut));
             cuts.entry(tp.clone()).and_modify(|highest| *highest = (*cut).max(*highest));
@@ -206,9 +209,9 @@ async fn add_losses(
         preview.losses.push(rule.sentence(own.map(|own| distance(&log.starts, &own)), all, bytes));
     }
     // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
-    preview.count(&admin, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
+    preview.count(&admin, checks, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
     if compacts {
-        let (count, is_complete) = match caller::may(&admin, AclOperation::Read, &topic.name).await {
+        let (count, is_complete) = match checks.may(&admin, AclOperation::Read, &topic.name).await {
             true => compaction::superseded(client, &cuts, &log.ends).await,
             false => (0, false),
         };

@@ -1,6 +1,6 @@
 //! Measures a topic: its offsets, its size and its readers.
 
-use super::caller::{may_describe_cluster, visible};
+use super::CallerChecks;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
@@ -106,9 +106,9 @@ pub fn distance(from: &Offsets, to: &Offsets) -> i64 {
 }
 
 /// The nodes of the cluster, if a node lets the caller describe it. That permission also shows all groups.
-async fn brokers(admin: &Admin) -> Option<Vec<Broker>> {
+async fn brokers(admin: &Admin, checks: CallerChecks) -> Option<Vec<Broker>> {
     // Older nodes ignore the caller of a gateway, and each refused call would add a line to the audit log.
-    if !may_describe_cluster(admin).await {
+    if !checks.may_describe_cluster(admin).await {
         return None;
     }
     Some(timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers)
@@ -117,9 +117,10 @@ async fn brokers(admin: &Admin) -> Option<Vec<Broker>> {
 /// The size of each partition. Without tiering, only `local_bytes` is set.
 pub async fn sizes(
     admin: &Admin,
+    checks: CallerChecks,
     topic: &TopicDescription,
 ) -> Option<BTreeMap<TopicPartition, TierDescription>> {
-    let brokers = brokers(admin).await?;
+    let brokers = brokers(admin, checks).await?;
     let topics = std::slice::from_ref(topic);
     let mut sizes = BTreeMap::<_, TierDescription>::new();
     if topic.is_tiered() {
@@ -135,30 +136,36 @@ pub async fn sizes(
 /// The groups that read a topic, and whether these are all. The records below `cuts` are to be deleted.
 pub fn readers<'a>(
     admin: &'a Admin,
+    checks: CallerChecks,
     topic: &'a str,
     log: Option<&'a Log>,
     cuts: Option<&'a Offsets>,
 ) -> BoxFuture<'a, (Vec<TopicReader>, bool)> {
     Box::pin(async move {
         let (groups, queues) = tokio::join!(
-            consumers(admin, topic, log, cuts),
-            timeout(WITHIN, queues(admin, topic, log.zip(cuts)))
+            consumers(admin, checks, topic, log, cuts),
+            timeout(WITHIN, queues(admin, checks, topic, log.zip(cuts)))
         );
         let (mut groups, has_all) = groups.unwrap_or_default();
         let queues = queues.ok().flatten();
         // Whether groups were hidden from the caller is not for it to know.
-        let is_complete = has_all && queues.is_some() && brokers(admin).await.is_some();
+        let is_complete = has_all && queues.is_some() && brokers(admin, checks).await.is_some();
         groups.extend(queues.unwrap_or_default());
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         (groups, is_complete)
     })
 }
 
-async fn queues(admin: &Admin, topic: &str, cuts: Option<(&Log, &Offsets)>) -> Option<Vec<TopicReader>> {
+async fn queues(
+    admin: &Admin,
+    checks: CallerChecks,
+    topic: &str,
+    cuts: Option<(&Log, &Offsets)>,
+) -> Option<Vec<TopicReader>> {
     let mut listed = admin.list_queues().await.ok()?;
     listed.retain(|queue| queue.topics.iter().any(|name| name == topic));
     let names: Vec<String> = listed.into_iter().map(|queue| queue.group).collect();
-    let names = visible(admin, AclResource::Group, names, String::clone).await?;
+    let names = checks.keep_visible(admin, AclResource::Group, names, String::clone).await?;
     let described = admin.describe_queues(&names).await.ok()?;
     let readers = names.into_iter().zip(described).map(|(group, described)| {
         let sums = described.ok().and_then(|queue| {
@@ -178,13 +185,15 @@ async fn queues(admin: &Admin, topic: &str, cuts: Option<(&Log, &Offsets)>) -> O
 /// The consumer groups that read a topic, and whether all groups have answered.
 async fn consumers(
     admin: &Admin,
+    checks: CallerChecks,
     topic: &str,
     log: Option<&Log>,
     cuts: Option<&Offsets>,
 ) -> Option<(Vec<TopicReader>, bool)> {
     let deadline = Instant::now() + WITHIN;
     let groups = timeout_at(deadline, admin.list_groups()).await.ok()?.ok()?;
-    let mut groups = visible(admin, AclResource::Group, groups, |group| group.group.clone()).await?;
+    let mut groups =
+        checks.keep_visible(admin, AclResource::Group, groups, |group| group.group.clone()).await?;
     let mut unanswered = groups.len();
     groups.truncate(MAX_GROUPS);
     let asked: Vec<_> = groups.into_iter().map(|group| consumer(admin, group, topic, log, cuts)).collect();

@@ -16,7 +16,7 @@ use strandline_client::{
     Admin, Backlog, CommittedOffset, ErrorCode, GroupDescription, GroupListing, OffsetSpec, TopicPartition,
     shell,
 };
-use strandline_operations::preview::{Reset, delete_group, reset_group, shift_group};
+use strandline_operations::preview::{CallerChecks, Reset, delete_group, reset_group, shift_group};
 
 /// Number of groups whose lag is looked up at the same time.
 const CONCURRENCY: usize = 16;
@@ -148,7 +148,8 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
         }
         GroupCommand::Delete { group, dry_run: true } => {
             let names = json!({ "group": group, "deleted": false });
-            preview::show(&delete_group(&admin, &group).await?, &format!("delete group {group}"), names, out)
+            let deletion = delete_group(&admin, CallerChecks::OWN_USER, &group).await?;
+            preview::show(&deletion, &format!("delete group {group}"), names, out)
         }
         GroupCommand::Delete { group, dry_run: false } => {
             admin.delete_group(&group).await?;

@@ -566,7 +566,7 @@ pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<Access
     Ok(questions.into_iter().zip(allowed).filter_map(|(question, is)| is.then_some(question)).collect())
 }
 
-/// The checks of a preview. Without them, it shows a caller no figures.
+/// The checks that limit a preview to what the caller of the current request may see.
 pub(super) const PREVIEW_CHECKS: CallerChecks = CallerChecks { is_allowed, visible: visible_names };
 
 fn is_allowed(question: AccessQuestion) -> BoxFuture<'static, bool> {

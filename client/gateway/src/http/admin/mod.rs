@@ -13,8 +13,6 @@ mod transactions;
 mod usage;
 mod users;
 
-pub use acls::AccessRule;
-
 use super::declaration::{Route, Rule, Usage};
 use crate::route;
 use strandline_client::AclOperation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read};

@@ -61,7 +61,7 @@ pub(super) async fn purge(
     };
     let purge = Purge::plan(&admin, &chosen, OffsetSpec::Latest).await?;
     if params.dry_run {
-        let preview = access::PREVIEW_CHECKS.scope(purge.preview(&name)).await?;
+        let preview = purge.preview(access::PREVIEW_CHECKS, &name).await?;
         return Ok(Json(preview).into_response());
     }
     match purge.run().await {

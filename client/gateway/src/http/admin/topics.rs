@@ -126,7 +126,7 @@ pub(super) async fn alter(
     if dry_run || params.dry_run {
         let named: Vec<String> = set.keys().cloned().collect();
         let change = admin.preview_alter_topic(&name, set, unset).await?;
-        let preview = access::PREVIEW_CHECKS.scope(change_settings(&app.client(), &change, &named)).await;
+        let preview = change_settings(&app.client(), access::PREVIEW_CHECKS, &change, &named).await;
         return Ok(Json(preview).into_response());
     }
     admin.alter_topic(&name, set, unset).await?;

@@ -83,8 +83,8 @@ pub(super) async fn show(
     let before = async { offsets(&admin, &topic, OffsetSpec::Timestamp(params.before?)).await };
     let (log, before) = tokio::join!(Log::of(&admin, &topic), before);
     let (sizes, (groups, groups_complete)) = tokio::join!(
-        access::PREVIEW_CHECKS.scope(sizes(&admin, &topic)),
-        access::PREVIEW_CHECKS.scope(readers(&admin, &name, log.as_ref(), None))
+        sizes(&admin, access::PREVIEW_CHECKS, &topic),
+        readers(&admin, access::PREVIEW_CHECKS, &name, log.as_ref(), None)
     );
     let sum = |count: fn(&TierDescription) -> u64| {
         sizes.iter().flat_map(|all| all.values()).map(count).sum::<u64>()

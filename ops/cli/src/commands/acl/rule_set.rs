@@ -2,7 +2,7 @@
 
 use crate::exit::Failure;
 use strandline_client::{AccessFilter, AccessRule, AclFilter, AclRule, Admin, Error};
-pub use strandline_gateway::http::AccessRule as Row;
+pub use strandline_operations::AccessRule as Row;
 
 #[derive(Debug, Default)]
 pub struct Rules {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use strandline_backup::schemas::scopes;
 use strandline_client::schemas::{SchemaContent, ScopeSettings};
 use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota};
-use strandline_operations::preview;
+use strandline_operations::preview::{self, CallerChecks};
 use strandline_operations::queues::{begin, letter_bytes_max};
 
 /// A batch of several changes fits at least this many times into the remaining work.
@@ -169,7 +169,9 @@ impl Executor<'_> {
 
     async fn delete_topic(&self, name: &str) -> Result<(), Failure> {
         let admin = self.client.admin();
-        if !self.may_lose_records && preview::delete_topic(&admin, name).await?.records != Some(0) {
+        if !self.may_lose_records
+            && preview::delete_topic(&admin, CallerChecks::OWN_USER, name).await?.records != Some(0)
+        {
             return Err(Failure::new(
                 Exit::Refused,
                 format_args!("topic {name} is no longer empty, which needs --yes"),

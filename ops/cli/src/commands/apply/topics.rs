@@ -19,7 +19,7 @@ use strandline_metadata::Rejection;
 use strandline_metadata::configs::{self, MIN_INSYNC_REPLICAS};
 use strandline_metadata::machine::{MAX_REPLICAS, MAX_TOPIC_PARTITIONS, check_topic_name};
 use strandline_node::config::topic_value;
-use strandline_operations::preview;
+use strandline_operations::preview::{self, CallerChecks};
 
 /// Most partitions that a node adds in one request, which has no dry run.
 const ADDED_PARTITIONS_MAX: u32 = 10_000;
@@ -213,7 +213,7 @@ async fn alteration(
     }
     let named: Vec<String> = previewed.set.keys().cloned().collect();
     let values = admin.preview_alter_topic(name, previewed.set, previewed.unset).await?;
-    let preview = preview::change_settings(client, &values, &named).await;
+    let preview = preview::change_settings(client, CallerChecks::OWN_USER, &values, &named).await;
     // The preview shows these keys with the values of their defaults.
     details.retain(|line| !preview.changes.iter().any(|shown| line.starts_with(&format!("{}:", shown.name))));
     Ok(Some(change.with_details(details).with_preview(preview)))
@@ -260,8 +260,8 @@ pub async fn prune(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), F
             None => surplus.push(name),
         }
     }
-    let previews =
-        stream::iter(surplus).map(|name| async move { (name, preview::delete_topic(admin, name).await) });
+    let previews = stream::iter(surplus)
+        .map(|name| async move { (name, preview::delete_topic(admin, CallerChecks::OWN_USER, name).await) });
     let mut previews = previews.buffered(REQUESTS_AT_ONCE);
     while let Some((name, preview)) = previews.next().await {
         plan.changes

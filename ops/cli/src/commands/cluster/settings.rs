@@ -9,7 +9,7 @@ use crate::table::table;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use strandline_client::{Admin, Client, NodeSetting, TopicChange};
-use strandline_operations::preview::change_settings;
+use strandline_operations::preview::{CallerChecks, change_settings};
 
 /// Topics that a dry run counts at the same time.
 const CONCURRENCY: usize = 8;
@@ -146,7 +146,8 @@ pub async fn run(command: SettingsCommand, client: &Client, out: Output) -> Resu
 
 /// Prints the preview of each topic that follows a changed default of retention.
 async fn show_losses(changes: &[TopicChange], client: &Client, out: Output) -> Result<(), Failure> {
-    let asked: Vec<_> = changes.iter().map(|change| change_settings(client, change, &[])).collect();
+    let asked: Vec<_> =
+        changes.iter().map(|change| change_settings(client, CallerChecks::OWN_USER, change, &[])).collect();
     let previews: Vec<_> = futures::stream::iter(asked).buffered(CONCURRENCY).collect().await;
     let deleted: Option<i64> = previews.iter().map(|found| found.deleted).sum();
     let mut topics = Vec::new();

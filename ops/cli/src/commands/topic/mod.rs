@@ -16,7 +16,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::collections::BTreeSet;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
-use strandline_operations::preview::{change_settings, delete_topic, meaning, notes};
+use strandline_operations::preview::{CallerChecks, change_settings, delete_topic, meaning, notes};
 
 /// Create, show, change and delete topics
 #[derive(Debug, clap::Subcommand)]
@@ -268,7 +268,7 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
         }
         TopicCommand::Delete { name, if_exists, dry_run: true } => {
             let document = json!({ "name": name, "deleted": false, "dry_run": true });
-            match delete_topic(&admin, &name).await {
+            match delete_topic(&admin, CallerChecks::OWN_USER, &name).await {
                 Ok(found) => preview::show(&found, &format!("delete topic {name}"), document, out),
                 Err(error) if if_exists && error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
                     out.show(&document, || format!("topic {name} does not exist"))
@@ -305,7 +305,7 @@ async fn alter(
     if dry_run || !out.json {
         match admin.preview_alter_topic(name, set.clone(), unset.clone()).await {
             Ok(change) => {
-                let found = change_settings(client, &change, &named).await;
+                let found = change_settings(client, CallerChecks::OWN_USER, &change, &named).await;
                 if dry_run {
                     return preview::show(
                         &found,

@@ -8,7 +8,7 @@ use crate::output::{Output, time_of_ms};
 use crate::position::{self, Position};
 use serde_json::json;
 use strandline_client::{Client, OffsetSpec};
-use strandline_operations::preview::Purge;
+use strandline_operations::preview::{CallerChecks, Purge};
 
 /// Delete the records of a topic, or its oldest ones; settings and offsets stay
 #[derive(Debug, clap::Args)]
@@ -53,7 +53,8 @@ pub async fn run(args: PurgeArgs, client: &Client, out: Output) -> Result<(), Fa
     }
     if dry_run {
         let action = format!("purge topic {name}");
-        return preview::show(&purge.preview(&name).await?, &action, json!({ "name": name }), out);
+        let deletion = purge.preview(CallerChecks::OWN_USER, &name).await?;
+        return preview::show(&deletion, &action, json!({ "name": name }), out);
     }
     let (deleted, failure) = purge.run().await;
     let records = count(deleted.max(0) as usize, "record");
