@@ -178,7 +178,7 @@ pub async fn restore_rules(admin: &Admin, rules: &[AccessRule]) -> Result<Vec<St
     let (subjects, others): (Vec<_>, Vec<_>) =
         rules.iter().cloned().partition(|rule| rule.resource == ResourceType::Subject);
     let mut warnings = add_until_refused(admin, &subjects).await?;
-    // Last, because they may deny this user the right to add rules.
+    // Last, because they may deny this user the permission to add rules.
     warnings.extend(add_all_accepted(admin, &others).await?);
     Ok(warnings)
 }

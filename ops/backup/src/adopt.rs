@@ -5,7 +5,7 @@
 
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
-use crate::plan::{Adopted, Plan};
+use crate::plan::{AdoptedTopic, Plan};
 use crate::restore::SET_BY_CLUSTER;
 use crate::{RETENTION, SettingsChange, is_refused, retention, tiered};
 use sha2::{Digest, Sha256};
@@ -79,7 +79,7 @@ async fn adopt(
     known: &TopicDescription,
     producer_id: Option<i64>,
     plan: &mut Plan<'_>,
-) -> Result<Option<Adopted>, Failure> {
+) -> Result<Option<AdoptedTopic>, Failure> {
     let name = topic.name.clone();
     let tp = |number: usize| TopicPartition::new(name.as_str(), number as i32);
     let mut logs = Vec::new();
@@ -132,7 +132,7 @@ async fn adopt(
         partition.start = if log.end == 0 { partition.start.min(partition.end) } else { 0 };
     }
     let takes_settings = is_restored || !has_records && !is_original;
-    Ok(Some(Adopted { ends: logs.iter().map(|log| log.end).collect(), takes_settings, producer_id }))
+    Ok(Some(AdoptedTopic { ends: logs.iter().map(|log| log.end).collect(), takes_settings, producer_id }))
 }
 
 async fn bounds(admin: &Admin, tp: &TopicPartition) -> Result<Range<i64>, Failure> {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 /// Groups or topics that are asked for at the same time.
 const REQUESTS_AT_ONCE: usize = 16;
-/// How often the topics are counted before the difference counts as a missing right.
+/// How often the topics are counted before the difference counts as a missing permission.
 const COUNTS: usize = 5;
 /// The offset that kafkajs commits to reset a group to the start of the log.
 const RESET_TO_START: i64 = -2;
@@ -222,7 +222,7 @@ async fn leaderless(admin: &Admin, wanted: &[TopicPartition]) -> Result<BTreeSet
 async fn every_topic(admin: &Admin) -> Result<Vec<TopicDescription>, Failure> {
     let mut topics = Vec::new();
     let mut count = 0;
-    // A topic may be created between the two answers.
+    // A topic may be created between the two responses.
     for _ in 0..COUNTS {
         topics = admin.list_confirmed_topics().await?;
         count = admin.cluster_status().await?.topics as usize;

@@ -1,4 +1,4 @@
-//! The place of a backup's files. The command line implements it with the file system.
+//! The directory that holds a backup's files. The command line implements it with the file system.
 
 use crate::failure::Failure;
 use futures::future::LocalBoxFuture;

@@ -19,14 +19,14 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The offsets that decide how far a partition is copied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct EndOffsets {
     /// The high watermark when the backup began.
     high_watermark: i64,
     /// A later last stable offset, at which the copy ends.
     pub(crate) stable: i64,
 }
 
-impl End {
+impl EndOffsets {
     /// Names the records that existed at the beginning, and that a transaction keeps out of the copy.
     pub(crate) fn lack(&self) -> Option<String> {
         (self.stable < self.high_watermark).then(|| {
@@ -46,9 +46,9 @@ pub(crate) async fn read(
     mut waiting: Vec<TopicPartition>,
     patience: Duration,
     progress: &dyn Fn(Progress<'_>),
-) -> BTreeMap<TopicPartition, Result<End, Failure>> {
+) -> BTreeMap<TopicPartition, Result<EndOffsets, Failure>> {
     let high_watermarks = latest_of(&admin.with_isolation(Isolation::Uncommitted), &waiting).await;
-    let begin = |high_watermark| End { high_watermark, stable: 0 };
+    let begin = |high_watermark| EndOffsets { high_watermark, stable: 0 };
     let mut ends: BTreeMap<_, _> =
         high_watermarks.into_iter().map(|(tp, end)| (tp, end.map(begin))).collect();
     waiting.retain(|tp| ends[tp].is_ok());
@@ -56,7 +56,7 @@ pub(crate) async fn read(
     let mut limit = None;
     loop {
         for (tp, stable) in latest_of(admin, &waiting).await {
-            let end = ends[&tp].clone().and_then(|end| Ok(End { stable: stable?, ..end }));
+            let end = ends[&tp].clone().and_then(|end| Ok(EndOffsets { stable: stable?, ..end }));
             ends.insert(tp, end);
         }
         waiting.retain(|tp| ends[tp].as_ref().is_ok_and(|end| end.lack().is_some()));

@@ -65,8 +65,8 @@ pub struct Manifest {
     /// Older releases neither write this field nor read it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueBackup>,
-    /// Names of the kinds of state that a missing right has left incomplete. Older releases neither write this field nor
-    /// read it.
+    /// Names of the kinds of state that a missing permission has left incomplete. Older releases neither write this
+    /// field nor read it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacking: Vec<String>,
 }

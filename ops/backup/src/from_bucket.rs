@@ -7,7 +7,7 @@ use crate::ingest::IngestHold;
 use crate::plan::Plan;
 use crate::restore::{create_topics, validate_topics, warn_of_fewer_replicas};
 use crate::retention::keeps_less;
-use crate::source::{FoundTopic, PartitionCopy, Source};
+use crate::source::{BucketTopic, PartitionCopy, Source};
 use crate::{CONCURRENCY, Pass, Progress, RETENTION, adopt, compare, targets, tiered};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -80,7 +80,7 @@ pub fn restore_from_bucket<'a>(
         let source = Source { bucket, patience: options.patience, progress, has_warned };
         let mut report = BucketReport::default();
         let found = find(source, options, &mut report).await?;
-        report.topics = found.iter().map(FoundTopic::without_records).collect();
+        report.topics = found.iter().map(BucketTopic::without_records).collect();
         if let Some(new_name) = &options.new_name {
             targets::rename(&mut report.topics, new_name)?;
         }
@@ -115,7 +115,7 @@ pub fn restore_from_bucket<'a>(
     })
 }
 
-impl FoundTopic {
+impl BucketTopic {
     fn is_named(&self, name: &str) -> bool {
         name == self.description.name || name.trim_end_matches('/') == self.path
     }
@@ -166,10 +166,10 @@ async fn find(
     source: Source<'_>,
     options: &BucketOptions,
     report: &mut BucketReport,
-) -> Result<Vec<FoundTopic>, Failure> {
+) -> Result<Vec<BucketTopic>, Failure> {
     let mut found = Vec::new();
     let names = &options.topics;
-    let wants = |topic: &FoundTopic| names.is_empty() || names.iter().any(|name| topic.is_called(name));
+    let wants = |topic: &BucketTopic| names.is_empty() || names.iter().any(|name| topic.is_called(name));
     // The location may hold other things too, such as `lost+found`.
     let is_cluster = |name: &&String| name.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
     for cluster in source.directories("").await?.iter().filter(is_cluster) {
@@ -227,7 +227,7 @@ async fn fill(
     source: Source<'_>,
     since_ms: Option<i64>,
     admin: &Admin,
-    found: &[FoundTopic],
+    found: &[BucketTopic],
     report: &mut BucketReport,
 ) -> Result<(), Failure> {
     let progress = source.progress;

@@ -1,5 +1,5 @@
-//! The topics of the ingest pipeline in a copy. They are only right together: the rules say what the events mean, and
-//! the ledger which of them only the archive has.
+//! The topics of the ingest pipeline in a copy. They are consistent only as a set: the rules say what the events mean,
+//! and the ledger lists the events that exist only in the archive.
 //!
 //! Invariant: from before a restore creates such a topic until all are complete, the topic `ingest.restoring` exists.
 //! Gateways neither read nor write the topics meanwhile (`client/ingest/src/copies/restore.rs`).

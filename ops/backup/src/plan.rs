@@ -10,7 +10,7 @@
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
 use crate::retention::keeps_less;
-use crate::source::{FoundTopic, Source};
+use crate::source::{BucketTopic, Source};
 use crate::{RETENTION, count};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,9 +23,9 @@ use strandline_record::RunName;
 pub(crate) struct Plan<'a> {
     pub source: Option<Source<'a>>,
     /// The offsets to copy from the bucket, in order.
-    pub parts: BTreeMap<TopicPartition, Vec<Part>>,
+    pub parts: BTreeMap<TopicPartition, Vec<BucketRange>>,
     /// The topics that exist already, by name.
-    pub adopted: BTreeMap<String, Adopted>,
+    pub adopted: BTreeMap<String, AdoptedTopic>,
     /// The tiered topics that exist and cannot be adopted, each with the reason.
     pub occupied: BTreeMap<String, &'static str>,
     /// Warnings about intended differences from the backup.
@@ -35,14 +35,14 @@ pub(crate) struct Plan<'a> {
 }
 
 /// Consecutive offsets in one directory of the bucket.
-pub(crate) struct Part {
+pub(crate) struct BucketRange {
     pub dir: PartitionDir,
     pub survey: Survey,
     pub offsets: Range<i64>,
 }
 
 /// A topic that an earlier restore from the bucket has created.
-pub(crate) struct Adopted {
+pub(crate) struct AdoptedTopic {
     /// The end of each log.
     pub ends: Vec<i64>,
     /// Whether it gets the backup's settings.
@@ -61,7 +61,7 @@ pub(crate) async fn with_bucket<'a>(
     let mut plan = Plan { source: Some(source), ..Plan::default() };
     let cluster = manifest.cluster_id.clone();
     let mut found = Vec::new();
-    let is_saved = |found: &FoundTopic| manifest.topics.iter().any(|topic| is_of(found, topic, &cluster));
+    let is_saved = |found: &BucketTopic| manifest.topics.iter().any(|topic| is_of(found, topic, &cluster));
     for path in source.directories(&cluster).await? {
         found.push(source.survey(path, &is_saved).await?);
     }
@@ -73,14 +73,14 @@ pub(crate) async fn with_bucket<'a>(
         );
     }
     let is_other =
-        |it: &&FoundTopic| is_whole && !it.has_ended && !it.description.name.is_empty() && !is_saved(it);
+        |it: &&BucketTopic| is_whole && !it.has_ended && !it.description.name.is_empty() && !is_saved(it);
     plan.remarks.extend(found.iter().filter(is_other).map(|other| {
         let name = other.description.name.escape_debug();
         let path = &other.path;
         format!("the bucket's topic {name} is not in the backup; `--from-bucket` alone restores it with --topic {path}")
     }));
     for topic in &mut manifest.topics {
-        let own: Vec<&FoundTopic> = found.iter().filter(|found| is_of(found, topic, &cluster)).collect();
+        let own: Vec<&BucketTopic> = found.iter().filter(|found| is_of(found, topic, &cluster)).collect();
         if own.iter().any(|found| found.identity() != own[0].identity()) {
             let message = format!("the bucket has several topics {}; nothing was restored", topic.name);
             return Err(Failure::new(Cause::Usage, message).hint(
@@ -97,7 +97,7 @@ pub(crate) async fn with_bucket<'a>(
     Ok(plan)
 }
 
-fn is_of(found: &FoundTopic, topic: &TopicBackup, cluster: &str) -> bool {
+fn is_of(found: &BucketTopic, topic: &TopicBackup, cluster: &str) -> bool {
     match &topic.id {
         Some(id) => found.identity() == format!("{cluster}/{id}"),
         None => topic.in_bucket && found.description.name == topic.saved_name(),
@@ -110,7 +110,7 @@ impl Plan<'_> {
         &mut self,
         source: Source<'_>,
         topic: &mut TopicBackup,
-        newest: Option<&FoundTopic>,
+        newest: Option<&BucketTopic>,
         created_ms: i64,
     ) -> Result<(), Failure> {
         let name = topic.name.clone();
@@ -148,10 +148,11 @@ impl Plan<'_> {
             expired += if by_name { 0 } else { kept - first };
             let gaps = partition.take_gaps(start_of(&survey));
             let wanted = std::iter::once(kept..partition.start).chain(gaps);
-            let mut parts: Vec<Part> = wanted.map(|offsets| Part::new(dir, &survey, offsets)).collect();
+            let mut parts: Vec<BucketRange> =
+                wanted.map(|offsets| BucketRange::new(dir, &survey, offsets)).collect();
             if let Some((now_dir, now)) = now {
                 let end = now.pieces.last().map_or(0, |piece| piece.end.get());
-                let tail = Part::new(*now_dir, now, start_of(now).max(partition.end)..end);
+                let tail = BucketRange::new(*now_dir, now, start_of(now).max(partition.end)..end);
                 // A rewind, or an older copy of the cluster, replaces runs that were agreed.
                 let last = partition.remote.as_ref().map_or(0, |remote| remote.end.min(partition.end)) - 1;
                 if *now_dir == dir && run_at(&survey, last) != run_at(now, last) {
@@ -192,7 +193,7 @@ impl Plan<'_> {
     }
 
     /// Takes the limits of an object that is newer than the backup, if they keep more.
-    fn keep_raised_retention(&mut self, topic: &mut TopicBackup, found: &FoundTopic) {
+    fn keep_raised_retention(&mut self, topic: &mut TopicBackup, found: &BucketTopic) {
         for key in RETENTION {
             let saved = topic.configs.get(key).or(topic.retention.get(key));
             let newer = found.description.configs.get(key);
@@ -205,12 +206,12 @@ impl Plan<'_> {
     }
 }
 
-impl Part {
-    fn new(dir: PartitionDir, survey: &Survey, offsets: Range<i64>) -> Part {
+impl BucketRange {
+    fn new(dir: PartitionDir, survey: &Survey, offsets: Range<i64>) -> BucketRange {
         let all = survey.pieces.iter().copied();
         let pieces =
             all.filter(|it| it.name.base.get().max(offsets.start) < it.end.get().min(offsets.end)).collect();
-        Part { dir, survey: Survey { start: survey.start, pieces }, offsets }
+        BucketRange { dir, survey: Survey { start: survey.start, pieces }, offsets }
     }
 }
 

@@ -33,12 +33,15 @@ pub struct ProgressBackup {
 }
 
 /// For each kind of state, a call that the user may not make.
-pub(crate) type Denied = BTreeMap<StateKind, Error>;
+pub(crate) type AccessErrors = BTreeMap<StateKind, Error>;
 
 /// Reads all groups that the backup may need. Call it after the topics are listed, so that a new partition
 /// has its progress, and before their ends are read, so that the backup has the letters of finished dead
 /// records.
-pub(crate) async fn read(admin: &Admin, options: &Options) -> Result<(Vec<QueueBackup>, Denied), Failure> {
+pub(crate) async fn read(
+    admin: &Admin,
+    options: &Options,
+) -> Result<(Vec<QueueBackup>, AccessErrors), Failure> {
     let mut listed = match admin.list_queues().await {
         Err(error) if error.reason() == Some(Reason::Unsupported) => return Ok(Default::default()),
         listed => listed?,
@@ -58,7 +61,7 @@ pub(crate) async fn read(admin: &Admin, options: &Options) -> Result<(Vec<QueueB
     });
     let mut calls = calls.buffered(REQUESTS_AT_ONCE);
     let mut queues = Vec::new();
-    let mut denied = Denied::new();
+    let mut denied = AccessErrors::new();
     while let Some((configs, partitions, group)) = calls.next().await {
         let configs = unless_denied(configs, StateKind::GroupSettings, &mut denied)?;
         let partitions = unless_denied(partitions, StateKind::ShareProgress, &mut denied)?;
@@ -71,7 +74,7 @@ pub(crate) async fn read(admin: &Admin, options: &Options) -> Result<(Vec<QueueB
 fn unless_denied<T: Default>(
     read: Result<T, Error>,
     kind: StateKind,
-    denied: &mut Denied,
+    denied: &mut AccessErrors,
 ) -> Result<T, Error> {
     match read {
         Err(error) if error.is_access_denied() => {

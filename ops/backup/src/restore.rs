@@ -213,14 +213,14 @@ pub(crate) async fn warn_of_fewer_replicas(
         let wanted = topic.replication_factor;
         let known = replication.get(name)?;
         let has = known.intended.iter().copied().min().filter(|has| i64::from(*has) < i64::from(wanted))?;
-        let cure = match known.awaited {
+        let remedy = match known.awaited {
             Some(_) => "it gets the others when nodes join".to_owned(),
             // The topic was there before, or the cluster's metadata version cannot record the number.
             None => format!(
                 "when there are enough nodes, run `strandline topic alter {name} --replication {wanted}`"
             ),
         };
-        Some(format!("topic {name} has {has} replicas instead of {wanted}; {cure}"))
+        Some(format!("topic {name} has {has} replicas instead of {wanted}; {remedy}"))
     };
     Ok(topics.iter().filter_map(warning).collect())
 }

@@ -17,15 +17,15 @@ const SIZES_WAIT: Duration = Duration::from_secs(10);
 
 /// The lowest limits under which a topic keeps all its records.
 #[derive(Clone, Copy, Default)]
-struct Needs {
+struct MinRetention {
     ms: u64,
     bytes: u64,
 }
 
-impl Needs {
+impl MinRetention {
     /// Adds a partition. Only its first timestamp counts, because retention deletes from the start of a log.
-    fn add(&mut self, first_ms: Option<i64>, now_ms: i64, bytes: u64) {
-        let age_ms = first_ms.filter(|ms| (0..now_ms).contains(ms)).map_or(0, |ms| now_ms.abs_diff(ms));
+    fn add(&mut self, first_ms: Option<i64>, wall_ms: i64, bytes: u64) {
+        let age_ms = first_ms.filter(|ms| (0..now_ms).contains(ms)).map_or(0, |ms| wall_ms.abs_diff(ms));
         // An eighth more, for the headers of new objects.
         (self.ms, self.bytes) = (self.ms.max(age_ms), self.bytes.max(bytes.saturating_add(bytes / 8)));
     }
@@ -68,11 +68,11 @@ pub(crate) async fn raise(
     let mut warnings = Vec::new();
     let mut denied = Vec::new();
     for topic in topics {
-        let needs = match plan.adopted.get(&topic.name) {
-            Some(adopted) if !adopted.takes_settings => Needs::default(),
-            _ => needs_of_backup(topic, directory, plan, client.now_ms()).await?,
+        let minimum = match plan.adopted.get(&topic.name) {
+            Some(adopted) if !adopted.takes_settings => MinRetention::default(),
+            _ => min_retention_of_backup(topic, directory, plan, client.now_ms()).await?,
         };
-        match raise_limits_of(admin, topic, needs).await {
+        match raise_limits_of(admin, topic, minimum).await {
             Ok(changes) => warnings.extend(changes),
             Err(error) if error.is_access_denied() => denied.push(error),
             Err(error) => return Err(error.into()),
@@ -100,8 +100,8 @@ pub(crate) async fn warn_of_exceeded(
         if !deletes || plan.adopted.contains_key(&topic.name) {
             continue;
         }
-        let needs = needs_of_backup(topic, directory, plan, client.now_ms()).await?;
-        for (key, least, _) in needs.by_key() {
+        let minimum = min_retention_of_backup(topic, directory, plan, client.now_ms()).await?;
+        for (key, least, _) in minimum.by_key() {
             if let Some(saved) = topic.configs.get(key).or(topic.retention.get(key))
                 && limit(saved) < least
             {
@@ -118,21 +118,22 @@ pub(crate) async fn warn_of_exceeded(
 async fn raise_limits_of(
     admin: &Admin,
     topic: &TopicBackup,
-    needs: Needs,
+    minimum: MinRetention,
 ) -> strandline_client::Result<Vec<String>> {
     let name = &topic.name;
     let mut warnings = Vec::new();
     let suffices = |key: &str, least: u64| topic.configs.get(key).is_some_and(|own| limit(own) >= least);
-    if needs.by_key().into_iter().all(|(key, least, _)| suffices(key, least)) {
+    if minimum.by_key().into_iter().all(|(key, least, _)| suffices(key, least)) {
         return Ok(warnings);
     }
-    let here = admin.topic_configs(name).await?;
-    let in_force =
-        |key: &str| here.iter().find(|config| config.name == key).map_or("", |config| &*config.value);
+    let local_configs = admin.topic_configs(name).await?;
+    let in_force = |key: &str| {
+        local_configs.iter().find(|config| config.name == key).map_or("", |config| &*config.value)
+    };
     if !in_force("cleanup.policy").contains("delete") {
         return Ok(warnings);
     }
-    for (key, least, ample) in needs.by_key() {
+    for (key, least, ample) in minimum.by_key() {
         let present = in_force(key);
         let inherited = topic
             .retention
@@ -158,13 +159,13 @@ async fn raise_limits_of(
 }
 
 /// Measures the records in a topic's files and in its parts of the bucket.
-async fn needs_of_backup(
+async fn min_retention_of_backup(
     topic: &TopicBackup,
     directory: &dyn Directory,
     plan: &Plan<'_>,
-    now_ms: i64,
-) -> Result<Needs, Failure> {
-    let mut needs = Needs::default();
+    wall_ms: i64,
+) -> Result<MinRetention, Failure> {
+    let mut minimum = MinRetention::default();
     for (number, partition) in topic.partitions.iter().enumerate() {
         let parts = plan.parts.get(&TopicPartition::new(topic.name.as_str(), number as i32));
         let in_bucket = parts.into_iter().flatten().map(|part| length(&part.offsets));
@@ -177,16 +178,16 @@ async fn needs_of_backup(
         for part in parts.into_iter().flatten() {
             bytes = part.survey.pieces.iter().fold(bytes, |sum, piece| sum.saturating_add(piece.bytes));
             if let Some((source, piece)) = plan.source.zip(part.survey.pieces.first()) {
-                needs.add(
+                minimum.add(
                     Some(source.first_timestamp(&part.dir, piece, part.offsets.start).await?),
-                    now_ms,
+                    wall_ms,
                     0,
                 );
             }
         }
-        needs.add(first_ms, now_ms, bytes);
+        minimum.add(first_ms, wall_ms, bytes);
     }
-    Ok(needs)
+    Ok(minimum)
 }
 
 fn length(offsets: &Range<i64>) -> u64 {
@@ -217,18 +218,18 @@ pub(crate) async fn withhold(
         let tiers = admin.describe_tiers(&brokers, topics, SIZES_WAIT).await.into_iter();
         sizes = tiers.map(|(tp, tier)| (tp, tier.remote_bytes.saturating_add(tier.backlog_bytes))).collect();
     }
-    let mut needs = Needs::default();
+    let mut minimum = MinRetention::default();
     for partition in &known.partitions {
         let tp = TopicPartition::new(known.name.clone(), partition.partition);
         let first = admin.list_offsets([(tp.clone(), OffsetSpec::Timestamp(0))]).await?;
         let added = topic.partitions.get(partition.partition as usize).map_or(0, |saved| saved.bytes);
         let bytes = sizes.get(&tp).filter(|_| !is_newer).map_or(u64::MAX, |size| size.saturating_add(added));
-        needs.add(first[&tp].timestamp_ms, client.now_ms(), bytes);
+        minimum.add(first[&tp].timestamp_ms, client.now_ms(), bytes);
     }
     // The limit in force may be a default.
     let in_force = admin.topic_configs(&topic.name).await?;
     let mut warnings = Vec::new();
-    for (key, least, _) in needs.by_key() {
+    for (key, least, _) in minimum.by_key() {
         let saved = topic.configs.get(key).or(topic.retention.get(key));
         let present = in_force.iter().find(|config| config.name == key).map(|config| &*config.value);
         let (Some(saved), Some(present)) = (saved, present) else { continue };

@@ -24,7 +24,7 @@ const PARTITIONS_MAX: u32 = 1_000_000;
 
 /// The directory of a topic.
 #[derive(Default)]
-pub(crate) struct FoundTopic {
+pub(crate) struct BucketTopic {
     pub path: String,
     /// From the newest object. The name is empty if no object is readable.
     pub description: TopicDescription,
@@ -35,7 +35,7 @@ pub(crate) struct FoundTopic {
     pub partitions: BTreeMap<u32, (PartitionDir, Survey)>,
 }
 
-impl FoundTopic {
+impl BucketTopic {
     /// `CLUSTER/TOPICID`.
     pub fn identity(&self) -> &str {
         self.path.rsplit_once('-').map_or("", |(identity, _)| identity)
@@ -117,9 +117,9 @@ impl<'a> Source<'a> {
     pub async fn survey(
         self,
         path: String,
-        wants: &dyn Fn(&FoundTopic) -> bool,
-    ) -> Result<FoundTopic, Failure> {
-        let mut topic = FoundTopic { path, ..FoundTopic::default() };
+        wants: &dyn Fn(&BucketTopic) -> bool,
+    ) -> Result<BucketTopic, Failure> {
+        let mut topic = BucketTopic { path, ..BucketTopic::default() };
         for path in self.directories(&topic.path).await? {
             let Some(dir) = PartitionDir::of(&path) else { continue };
             let listing = self.list(&dir).await?;

@@ -16,8 +16,8 @@ impl Report {
         Report { manifest, warnings, refused: 0, lacking: Default::default() }
     }
 
-    /// Notes that the cluster has refused to list `what`. Only a missing right leaves the kind incomplete: an older
-    /// release that refuses has no such state.
+    /// Notes that the cluster has refused to list `what`. Only a missing permission leaves the kind incomplete: an
+    /// older release that refuses has no such state.
     pub(crate) fn note_refusal(&mut self, kind: StateKind, what: &str, error: &Error) {
         self.warnings.push(format!("the backup has no {what}: {error}"));
         self.lacking.extend(error.is_access_denied().then(|| kind.name()));

@@ -98,10 +98,10 @@ impl Importer {
     #[inline(never)]
     pub fn check_ids<'a>(&'a mut self, source: &'a Snapshot) -> LocalBoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let here = cluster::read(&self.schemas).await?;
-            let by_id = by_id(&here);
+            let local = cluster::read(&self.schemas).await?;
+            let by_id = by_id(&local);
             let in_source = by_key(source);
-            let in_cluster = by_key(&here);
+            let in_cluster = by_key(&local);
             let mut compared = BTreeSet::new();
             for entry in &source.versions {
                 let Some(&other) = by_id.get(&(entry.context(), entry.id)) else { continue };
@@ -158,17 +158,17 @@ impl Importer {
     #[inline(never)]
     pub fn copy<'a>(&'a mut self, source: &'a Snapshot) -> LocalBoxFuture<'a, Result<Report, Failure>> {
         Box::pin(async move {
-            let here = cluster::read(&self.schemas).await?;
+            let local = cluster::read(&self.schemas).await?;
             let mut report = Report::default();
-            let to_delete = self.copy_versions(source, &here, &mut report).await?;
-            self.reserve_ids(source, &here, &mut report).await?;
+            let to_delete = self.copy_versions(source, &local, &mut report).await?;
+            self.reserve_ids(source, &local, &mut report).await?;
             for entry in to_delete.into_iter().rev() {
                 let deleted =
                     self.schemas.delete(&entry.subject, Some(Version::Number(entry.version)), false).await;
                 report.deletions +=
                     usize::from(report.attempt(format_args!("the deletion of {}", name(entry)), deleted)?);
             }
-            self.copy_settings(source, &here, &mut report).await?;
+            self.copy_settings(source, &local, &mut report).await?;
             self.previous = source.scopes.clone();
             Ok(report)
         })
@@ -178,10 +178,10 @@ impl Importer {
     async fn copy_versions<'a>(
         &mut self,
         source: &'a Snapshot,
-        here: &Snapshot,
+        local: &Snapshot,
         report: &mut Report,
     ) -> Result<Vec<&'a Entry>, Failure> {
-        let by_key = by_key(here);
+        let by_key = by_key(local);
         let mut different = BTreeSet::new();
         let mut to_delete = Vec::new();
         for entry in source.in_order() {
@@ -190,7 +190,7 @@ impl Importer {
                 different.contains(&(subject.clone(), version.cast_unsigned()))
             };
             let has_alias =
-                here.scopes.get(&entry.subject).is_some_and(|own| own.settings.contains_key("alias"));
+                local.scopes.get(&entry.subject).is_some_and(|own| own.settings.contains_key("alias"));
             let difference = match (present, entry.targets().find(is_lost)) {
                 (Some(other), _) if other.id != entry.id => Some(format!("it has the id {} here", other.id)),
                 (Some(other), _) => (!self.is_same(entry, other).await?).then(|| clash(other)),
@@ -199,7 +199,7 @@ impl Importer {
                     Some(format!("it refers to version {version} of {subject}, which differs"))
                 }
                 (None, None) if has_alias => Some("the subject is an alias here".to_owned()),
-                (None, None) => match self.register(entry, here).await {
+                (None, None) => match self.register(entry, local).await {
                     Ok(()) => None,
                     Err(error) if is_refusal(&error) => Some(error.to_string()),
                     Err(error) => return Err(error.into()),
@@ -238,9 +238,9 @@ impl Importer {
         Ok(to_delete)
     }
 
-    async fn register(&mut self, entry: &Entry, here: &Snapshot) -> Result<(), Error> {
+    async fn register(&mut self, entry: &Entry, local: &Snapshot) -> Result<(), Error> {
         self.open(entry.context()).await?;
-        if here.scopes.get(&entry.subject).is_some_and(|own| own.mode.is_some()) && self.followed.is_none() {
+        if local.scopes.get(&entry.subject).is_some_and(|own| own.mode.is_some()) && self.followed.is_none() {
             self.open(&entry.subject).await?;
         }
         let mut options = RegisterOptions::default();
@@ -301,10 +301,10 @@ impl Importer {
     async fn reserve_ids(
         &mut self,
         source: &Snapshot,
-        here: &Snapshot,
+        local: &Snapshot,
         report: &mut Report,
     ) -> Result<(), Failure> {
-        let now = if report.versions > 0 { &cluster::read(&self.schemas).await? } else { here };
+        let now = if report.versions > 0 { &cluster::read(&self.schemas).await? } else { local };
         for (context, &id) in &source.max_ids {
             let subject = format!("{context}{PLACEHOLDER}");
             let is_left_over = now.versions.iter().any(|entry| entry.subject == subject);
@@ -334,11 +334,11 @@ impl Importer {
     async fn copy_settings(
         &self,
         source: &Snapshot,
-        here: &Snapshot,
+        local: &Snapshot,
         report: &mut Report,
     ) -> Result<(), Failure> {
         for scope in source.scopes.keys().chain(self.previous.keys()).collect::<BTreeSet<_>>() {
-            let [wanted, before, present] = [&source.scopes, &self.previous, &here.scopes]
+            let [wanted, before, present] = [&source.scopes, &self.previous, &local.scopes]
                 .map(|scopes| scopes.get(scope).map(|own| &own.settings));
             for key in
                 wanted.into_iter().chain(before).flat_map(|settings| settings.keys()).collect::<BTreeSet<_>>()
@@ -373,7 +373,7 @@ impl Importer {
 
     /// Gives each scope the source's mode unless it already has one, and ends the mode IMPORT.
     async fn copy_modes(&self, source: &Snapshot, report: &mut Report) -> Result<(), Failure> {
-        let here: BTreeMap<_, _> =
+        let local: BTreeMap<_, _> =
             self.schemas.scopes(":*:").await?.into_iter().map(|scope| (scope.name, scope.mode)).collect();
         let used = source.versions.iter().flat_map(|entry| [entry.subject.as_str(), entry.context()]);
         let named = source.scopes.keys().chain(source.max_ids.keys()).chain(self.opened.keys());
@@ -393,7 +393,7 @@ impl Importer {
                 report.differences.push(format!("{what}: {error}"));
                 None
             });
-            let present = here.get(scope).copied().flatten();
+            let present = local.get(scope).copied().flatten();
             let before = self.opened.get(scope).copied().unwrap_or(present);
             let mode = match (before.filter(|mode| *mode != Mode::Import), wanted) {
                 (Some(own), Some(wanted)) if own != wanted => {
