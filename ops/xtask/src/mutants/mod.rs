@@ -21,7 +21,7 @@ pub mod weave;
 
 use checkout::Checkout;
 use patch::Patch;
-use simulator::{Failure, Remembering, Runs, Simulator, Sweep, Sweeper};
+use simulator::{CachingSweeper, Failure, RunKind, Simulator, Sweep, Sweeper};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -176,7 +176,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
 struct MutantRunner {
     seeds: u64,
     /// The build with all woven mutants, none of them switched on.
-    clean: Remembering,
+    clean: CachingSweeper,
     /// Number of each mutant in that build, by name. The others need their own build.
     woven: BTreeMap<String, u32>,
 }
@@ -207,12 +207,12 @@ impl MutantRunner {
         checkout.revert()?;
         let report = checkout.scratch_file("unpatched.json");
         let clean = Simulator { program, mutant: None, seconds: options.seconds, jobs: options.jobs, report };
-        let found = clean.sweep(Sweep { runs: Runs::Usual, from: 0, seeds: CLEAN_SEEDS })?;
+        let found = clean.sweep(Sweep { runs: RunKind::Usual, from: 0, seeds: CLEAN_SEEDS })?;
         if let Some(failure) = found.failures.first() {
             let what = format!("seed {} fails without any mutant: {}", failure.seed, failure.by);
             return Err(io::Error::other(what));
         }
-        Ok(MutantRunner { seeds: options.seeds, clean: Remembering::new(clean), woven })
+        Ok(MutantRunner { seeds: options.seeds, clean: CachingSweeper::new(clean), woven })
     }
 
     /// Returns the simulator with this mutant switched on.
@@ -237,19 +237,19 @@ impl MutantRunner {
         let mutant = self.mutated(checkout, patch)?;
         let (seeds, explorations) = match &patch.condition {
             Some(condition) => {
-                (self.seeds.saturating_mul(CONDITION_FACTOR), vec![Runs::Condition(condition)])
+                (self.seeds.saturating_mul(CONDITION_FACTOR), vec![RunKind::Condition(condition)])
             }
-            None => (self.seeds, vec![Runs::Usual, Runs::Dense]),
+            None => (self.seeds, vec![RunKind::Usual, RunKind::Dense]),
         };
         let mut spent = RunBudget { runs: 0, left: seeds };
         let mut caught = None;
-        let kinds = patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain(explorations);
+        let kinds = patch.scenarios.iter().map(|scenario| RunKind::Scenario(scenario)).chain(explorations);
         let searches = kinds.map(|runs| {
             let (place, most) = match runs {
-                Runs::Scenario(name) => (name, seeds.div_ceil(SCENARIO_SHARE)),
-                Runs::Usual => ("exploring", seeds / 2),
-                Runs::Dense => ("free", seeds),
-                Runs::Condition(_) => ("exploring", seeds),
+                RunKind::Scenario(name) => (name, seeds.div_ceil(SCENARIO_SHARE)),
+                RunKind::Usual => ("exploring", seeds / 2),
+                RunKind::Dense => ("free", seeds),
+                RunKind::Condition(_) => ("exploring", seeds),
             };
             (place, runs, 0..most)
         });
@@ -262,7 +262,7 @@ impl MutantRunner {
                 Ok(None) => {}
                 Ok(Some(failure)) => {
                     let mut run = format!("{place}, seed {}", failure.seed);
-                    if mutant.seconds != USUAL_SECONDS && !matches!(runs, Runs::Scenario(_)) {
+                    if mutant.seconds != USUAL_SECONDS && !matches!(runs, RunKind::Scenario(_)) {
                         run = format!("{run}, {} s", mutant.seconds);
                     }
                     caught = Some((run, failure));
@@ -270,7 +270,8 @@ impl MutantRunner {
                 }
                 // Some hazards have no scenario.
                 Err(error)
-                    if matches!(runs, Runs::Scenario(_)) && error.kind() == io::ErrorKind::InvalidInput =>
+                    if matches!(runs, RunKind::Scenario(_))
+                        && error.kind() == io::ErrorKind::InvalidInput =>
                 {
                     eprint!("(no scenario {place}) ");
                 }
@@ -296,7 +297,7 @@ impl MutantRunner {
 fn find_failure(
     mutant: &impl Sweeper,
     clean: &impl Sweeper,
-    runs: Runs<'_>,
+    runs: RunKind<'_>,
     seeds: Range<u64>,
     spent: &mut RunBudget,
 ) -> io::Result<Option<Failure>> {
@@ -306,7 +307,7 @@ fn find_failure(
         let found = match mutant.sweep(Sweep { runs, from, seeds: end - from }) {
             // The simulator refuses a range in which no seed draws the condition.
             Err(error)
-                if matches!(runs, Runs::Condition(_)) && error.kind() == io::ErrorKind::InvalidInput =>
+                if matches!(runs, RunKind::Condition(_)) && error.kind() == io::ErrorKind::InvalidInput =>
             {
                 break;
             }
@@ -329,43 +330,46 @@ fn find_failure(
 
 #[cfg(test)]
 mod tests {
-    use super::simulator::Found;
+    use super::simulator::SweepResult;
     use super::*;
 
     /// Fails at these seeds. The flag says whether the failure shows a bug.
-    struct Fails(&'static [(u64, bool)]);
+    struct FakeSweeper(&'static [(u64, bool)]);
 
-    impl Sweeper for Fails {
-        fn sweep(&self, sweep: Sweep<'_>) -> io::Result<Found> {
+    impl Sweeper for FakeSweeper {
+        fn sweep(&self, sweep: Sweep<'_>) -> io::Result<SweepResult> {
             let seeds = sweep.from..sweep.from + sweep.seeds;
             let first = self.0.iter().find(|(seed, _)| seeds.contains(seed));
             let failure =
                 |&(seed, is_bug): &(u64, bool)| Failure { seed, is_bug, by: "I1-durability".to_owned() };
             let runs = first.map_or(sweep.seeds, |(seed, _)| seed - sweep.from + 1);
-            Ok(Found { runs, failures: first.map(failure).into_iter().collect() })
+            Ok(SweepResult { runs, failures: first.map(failure).into_iter().collect() })
         }
     }
 
-    fn looked(mutant: Fails, clean: Fails, most: u64, left: u64) -> (Option<u64>, u64) {
+    fn looked(mutant: FakeSweeper, clean: FakeSweeper, most: u64, left: u64) -> (Option<u64>, u64) {
         let mut spent = RunBudget { runs: 0, left };
-        let caught = find_failure(&mutant, &clean, Runs::Dense, 0..most, &mut spent).unwrap();
+        let caught = find_failure(&mutant, &clean, RunKind::Dense, 0..most, &mut spent).unwrap();
         assert_eq!(spent.runs + spent.left, left);
         (caught.map(|failure| failure.seed), spent.runs)
     }
 
     #[test]
     fn the_first_seed_that_fails_only_with_the_mutant_is_the_catch() {
-        assert_eq!(looked(Fails(&[(3, true)]), Fails(&[]), 50, 500), (Some(3), 4));
-        assert_eq!(looked(Fails(&[(3, true), (8, true)]), Fails(&[(3, true)]), 50, 500), (Some(8), 9));
-        assert_eq!(looked(Fails(&[(3, false), (8, true)]), Fails(&[]), 50, 500), (Some(8), 9));
+        assert_eq!(looked(FakeSweeper(&[(3, true)]), FakeSweeper(&[]), 50, 500), (Some(3), 4));
+        assert_eq!(
+            looked(FakeSweeper(&[(3, true), (8, true)]), FakeSweeper(&[(3, true)]), 50, 500),
+            (Some(8), 9)
+        );
+        assert_eq!(looked(FakeSweeper(&[(3, false), (8, true)]), FakeSweeper(&[]), 50, 500), (Some(8), 9));
     }
 
     #[test]
     fn a_mutant_gets_no_more_runs_than_its_budget() {
-        assert_eq!(looked(Fails(&[]), Fails(&[]), 50, 500), (None, 50));
-        assert_eq!(looked(Fails(&[(60, true)]), Fails(&[]), 50, 500), (None, 50));
-        assert_eq!(looked(Fails(&[(30, true)]), Fails(&[]), 50, 20), (None, 20));
-        assert_eq!(looked(Fails(&[(0, true)]), Fails(&[(0, true)]), 50, 500), (None, 50));
+        assert_eq!(looked(FakeSweeper(&[]), FakeSweeper(&[]), 50, 500), (None, 50));
+        assert_eq!(looked(FakeSweeper(&[(60, true)]), FakeSweeper(&[]), 50, 500), (None, 50));
+        assert_eq!(looked(FakeSweeper(&[(30, true)]), FakeSweeper(&[]), 50, 20), (None, 20));
+        assert_eq!(looked(FakeSweeper(&[(0, true)]), FakeSweeper(&[(0, true)]), 50, 500), (None, 50));
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub trait Sweeper {
     /// # Errors
     /// The simulator cannot be started or leaves no report. `InvalidInput` if it refuses the arguments, for
     /// example because it does not have the scenario.
-    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<Found>;
+    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<SweepResult>;
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct Simulator {
 
 /// Kind of the runs of a sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Runs<'a> {
+pub enum RunKind<'a> {
     Scenario(&'a str),
     /// The usual explorations.
     Usual,
@@ -52,13 +52,13 @@ pub enum Runs<'a> {
 /// A range of seeds: `seeds` of them, beginning at `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweep<'a> {
-    pub runs: Runs<'a>,
+    pub runs: RunKind<'a>,
     pub from: u64,
     pub seeds: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct SweepResult {
     /// Number of runs, including failed ones.
     pub runs: u64,
     /// Sorted by seed.
@@ -75,7 +75,7 @@ pub struct Failure {
 }
 
 impl Sweeper for Simulator {
-    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<Found> {
+    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<SweepResult> {
         match std::fs::remove_file(&self.report) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -86,10 +86,10 @@ impl Sweeper for Simulator {
             .args(["--from", &sweep.from.to_string(), "--jobs", &self.jobs.to_string()])
             .args(["--seconds", &self.seconds.to_string()])
             .args(match sweep.runs {
-                Runs::Scenario(name) => vec!["--scenario", name],
-                Runs::Usual => vec![],
-                Runs::Dense => vec!["--dense"],
-                Runs::Condition(name) => vec!["--condition", name],
+                RunKind::Scenario(name) => vec!["--scenario", name],
+                RunKind::Usual => vec![],
+                RunKind::Dense => vec!["--dense"],
+                RunKind::Condition(name) => vec!["--condition", name],
             })
             .arg("--json")
             .arg(&self.report)
@@ -111,19 +111,19 @@ impl Sweeper for Simulator {
 
 /// Runs each sweep only once. Many mutants fail at the same seed, which must then pass without them.
 #[derive(Debug)]
-pub struct Remembering {
+pub struct CachingSweeper {
     pub simulator: Simulator,
-    results: RefCell<BTreeMap<String, Found>>,
+    results: RefCell<BTreeMap<String, SweepResult>>,
 }
 
-impl Remembering {
+impl CachingSweeper {
     pub fn new(simulator: Simulator) -> Self {
-        Remembering { simulator, results: RefCell::default() }
+        CachingSweeper { simulator, results: RefCell::default() }
     }
 }
 
-impl Sweeper for Remembering {
-    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<Found> {
+impl Sweeper for CachingSweeper {
+    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<SweepResult> {
         Ok(match self.results.borrow_mut().entry(format!("{sweep:?}")) {
             Entry::Occupied(known) => known.get().clone(),
             Entry::Vacant(new) => new.insert(self.simulator.sweep(sweep)?).clone(),
@@ -131,7 +131,7 @@ impl Sweeper for Remembering {
     }
 }
 
-fn parse(text: &str) -> Result<Found, String> {
+fn parse(text: &str) -> Result<SweepResult, String> {
     let report: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let runs = report["runs"].as_u64().ok_or("`runs` is missing")?;
     let listed = report["failures"].as_array().ok_or("`failures` is missing")?;
@@ -143,7 +143,7 @@ fn parse(text: &str) -> Result<Found, String> {
     };
     let mut failures = listed.iter().map(failure).collect::<Result<Vec<_>, String>>()?;
     failures.sort_by_key(|failure| failure.seed);
-    Ok(Found { runs, failures })
+    Ok(SweepResult { runs, failures })
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
             failure(7, false, "not-provoked"),
             failure(8, true, "crash"),
         ];
-        assert_eq!(parse(text), Ok(Found { runs: 9, failures }));
+        assert_eq!(parse(text), Ok(SweepResult { runs: 9, failures }));
         assert!(parse("{}").is_err() && parse("").is_err());
         assert!(parse(r#"{"runs": 1, "failures": [{"seed": 1}]}"#).is_err());
     }
