@@ -133,10 +133,10 @@ pub enum Command {
     Completions(completions::CompletionsArgs),
 }
 
-type Describe = fn(clap::Command) -> clap::Command;
+type AugmentCommand = fn(clap::Command) -> clap::Command;
 
 /// The variants of [`Command`], for [`only_named`]. A test compares the two.
-const COMMANDS: &[(&str, Describe)] = &[
+const COMMANDS: &[(&str, AugmentCommand)] = &[
     ("dev", dev::DevArgs::augment_args),
     ("fault", fault::FaultArgs::augment_args),
     ("demo", demo::DemoArgs::augment_args),
@@ -172,12 +172,12 @@ fn family<T: Subcommand>(command: clap::Command) -> clap::Command {
 /// Builds a parser for only the first command that `words` name. Building all commands takes longer than most of them
 /// run. If that word is the value of an option, the parser refuses the line.
 pub fn only_named(words: &[OsString]) -> Option<clap::Command> {
-    let (name, describe) = words
+    let (name, augment) = words
         .iter()
         .skip(1)
         .find_map(|word| COMMANDS.iter().find(|(name, _)| word.to_str() == Some(*name)))?;
     let root = clap::Command::new("strandline").version(crate::version::VERSION).propagate_version(true);
-    Some(Global::augment_args(root).subcommand_required(true).subcommand(describe(clap::Command::new(*name))))
+    Some(Global::augment_args(root).subcommand_required(true).subcommand(augment(clap::Command::new(*name))))
 }
 
 /// Parses a duration above zero: `500ms`, `15s`, `2m`, `1h`, `7d`, or seconds without a unit.

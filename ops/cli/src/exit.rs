@@ -19,7 +19,7 @@ pub enum Exit {
     /// The command line or a configuration value is wrong; nothing was done.
     Usage = 2,
     NotFound = 3,
-    /// No node answered in time, or the cluster has no leader: nothing was done, try again.
+    /// No node responded in time, or the cluster has no leader: nothing was done, try again.
     Unreachable = 4,
     /// The operation may or may not have taken effect.
     OutcomeUnknown = 5,
@@ -287,7 +287,7 @@ fn exit_of(error: &Error) -> Exit {
     match error.kind() {
         ErrorKind::Broker(code) => exit_of_code(*code),
         ErrorKind::Indeterminate => Exit::Unreachable,
-        // A broker answered until the end, and refused the request each time.
+        // A broker responded until the end, and refused the request each time.
         ErrorKind::TimedOut
             if error.last_broker_error().is_some_and(|code| exit_of_code(code) == Exit::Refused) =>
         {
@@ -373,7 +373,7 @@ impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
         let exit = match &error {
             // Supervisors start a node again after other codes.
-            RunError::Config(_) | RunError::Twin(_) | RunError::WrongDirectory(_) => Exit::Usage,
+            RunError::Config(_) | RunError::IdentityConflict(_) | RunError::WrongDirectory(_) => Exit::Usage,
             RunError::WipedNode { .. }
             | RunError::JoinRefused(_)
             | RunError::WrongCluster { .. }

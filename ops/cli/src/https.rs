@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder, Connector, Tls, tcp_connector};
-use strandline_gateway::extension::{Accepted, HttpListener};
+use strandline_gateway::extension::{ConnectionOrigin, HttpListener};
 use strandline_node::config::{ClientAuthentication, Listener, ListenerProtocol, NodeConfig, TlsListener};
 use strandline_node::env::{Env, RealEnv};
 use strandline_node::inspect::Inspect;
@@ -26,14 +26,14 @@ pub struct HttpListeners(Vec<(HttpsListener, Arc<dyn HttpListener>)>);
 
 /// A listener as the gateway sees it.
 #[derive(Debug)]
-struct Served {
+struct GatewayListener {
     listener: Listener,
     /// Whether `client.authentication` is `required`.
     cluster_logs_in: bool,
     node: Node,
 }
 
-impl HttpListener for Served {
+impl HttpListener for GatewayListener {
     fn login_required(&self) -> Option<bool> {
         Some(self.listener.login_required).filter(|own| *own != self.cluster_logs_in)
     }
@@ -72,7 +72,7 @@ pub async fn listen(config: &NodeConfig, node: &Node) -> Result<HttpListeners, F
         if listener.tls.is_some() {
             tokio::spawn(follow_files(bound.tls()));
         }
-        all.0.push((bound, Arc::new(Served { listener, cluster_logs_in, node: node.clone() })));
+        all.0.push((bound, Arc::new(GatewayListener { listener, cluster_logs_in, node: node.clone() })));
     }
     Ok(all)
 }
@@ -88,19 +88,19 @@ async fn follow_files(tls: NodeTls) {
 
 impl axum::serve::Listener for HttpListeners {
     type Io = ServedIo;
-    type Addr = Accepted;
+    type Addr = ConnectionOrigin;
 
-    async fn accept(&mut self) -> (ServedIo, Accepted) {
+    async fn accept(&mut self) -> (ServedIo, ConnectionOrigin) {
         // The first one that is ready wins, so they take turns.
         self.0.rotate_left(1);
         let accepting: Vec<_> = self.0.iter_mut().map(|(bound, _)| bound.accept().boxed()).collect();
         let (io, at) = futures::future::select_all(accepting).map(|(io, at, _)| (io, at)).await;
         let peer = io.remote().parse().expect("the system gives an address");
-        (io, Accepted::new(peer, self.0[at].1.clone()))
+        (io, ConnectionOrigin::new(peer, self.0[at].1.clone()))
     }
 
-    fn local_addr(&self) -> io::Result<Accepted> {
-        self.0[0].0.local_addr().parse::<SocketAddr>().map(Accepted::from).map_err(io::Error::other)
+    fn local_addr(&self) -> io::Result<ConnectionOrigin> {
+        self.0[0].0.local_addr().parse::<SocketAddr>().map(ConnectionOrigin::from).map_err(io::Error::other)
     }
 }
 

@@ -11,16 +11,16 @@
 
 mod cli;
 mod client_settings;
+mod command_tips;
 mod commands;
 mod descriptors;
 mod exit;
 mod gateway_host;
 mod https;
-mod idle_options;
+mod ignored_options;
 mod limits;
 mod logging;
 mod metrics;
-mod misplaced;
 mod node_flags;
 mod otlp;
 mod output;
@@ -65,7 +65,7 @@ pub fn run() -> ExitCode {
 fn parse(words: &[OsString]) -> Result<cli::Cli, clap::Error> {
     match cli::only_named(words).map(|command| parse_with(command, words)) {
         Some(Ok(cli)) => Ok(cli),
-        _ => parse_with(cli::Cli::command(), words).map_err(|error| misplaced::with_tip(error, words)),
+        _ => parse_with(cli::Cli::command(), words).map_err(|error| command_tips::with_tip(error, words)),
     }
 }
 
@@ -74,7 +74,7 @@ fn parse_with(command: clap::Command, words: &[OsString]) -> Result<cli::Cli, cl
     let mut command = command.mut_args(without_empty_timeout);
     let matches = command.try_get_matches_from_mut(words)?;
     let cli = cli::Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    for warning in idle_options::warnings(&command, &matches) {
+    for warning in ignored_options::warnings(&command, &matches) {
         output::Output { json: cli.global.json }.remark(&warning);
     }
     Ok(cli)

@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use strandline_client::SETTINGS;
-use strandline_node::config::{self, ALIASES, Alias, ConfigFile, KEYS, Loaded, Notation, Sources};
+use strandline_node::config::{self, ALIASES, Alias, ConfigFile, KEYS, LoadedConfig, Notation, Sources};
 
 /// Configuration values from the command line, as pairs of key or alias and value, in their order.
 #[derive(Clone, Debug, Default)]
@@ -88,7 +88,7 @@ fn given(matches: &ArgMatches, names: impl Iterator<Item = &'static str>) -> Vec
     values.into_iter().map(|(_, name, value)| (name, value)).collect()
 }
 
-/// Replaces clap's suggestion of a node's flag, which knows nothing about units: it would answer
+/// Replaces clap's suggestion of a node's flag, which knows nothing about units: it would respond to
 /// `--log-retention-days 7` with `--log-retention-ms`.
 pub fn with_safe_advice(error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string);
@@ -226,7 +226,7 @@ pub struct NodeConfigArgs {
 
 impl NodeConfigArgs {
     /// Combines file, environment and flags, and validates the result.
-    pub fn load(&self) -> Result<Loaded, Failure> {
+    pub fn load(&self) -> Result<LoadedConfig, Failure> {
         let read = |path: &PathBuf| read_file(path).map(|text| (path.display().to_string(), text));
         let file = self.config.as_ref().map(read).transpose()?;
         // Variables that are not Unicode are not ours, and those of clients do not configure a node.

@@ -14,30 +14,30 @@ const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The signal that asked the process to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopSignal {
     Interrupt,
     Terminate,
     /// The terminal of a server was closed.
     HangUp,
 }
 
-impl std::fmt::Display for Stop {
+impl std::fmt::Display for StopSignal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Stop::Interrupt => "SIGINT",
-            Stop::Terminate => "SIGTERM",
-            Stop::HangUp => "SIGHUP",
+            StopSignal::Interrupt => "SIGINT",
+            StopSignal::Terminate => "SIGTERM",
+            StopSignal::HangUp => "SIGHUP",
         })
     }
 }
 
-impl Stop {
+impl StopSignal {
     /// Exit code by the shell's convention: 128 plus the signal's number.
     pub fn exit_code(self) -> i32 {
         match self {
-            Stop::Interrupt => 130,
-            Stop::Terminate => 143,
-            Stop::HangUp => 129,
+            StopSignal::Interrupt => 130,
+            StopSignal::Terminate => 143,
+            StopSignal::HangUp => 129,
         }
     }
 }
@@ -104,13 +104,13 @@ impl Signals {
     }
 
     /// Waits for the next signal, apart from repetitions of the last one.
-    pub async fn next(&mut self) -> Stop {
+    pub async fn next(&mut self) -> StopSignal {
         loop {
             let stop = tokio::select! {
                 biased;
-                _ = self.interrupt.recv() => Stop::Interrupt,
-                _ = self.terminate.recv() => Stop::Terminate,
-                Some(()) = self.hung_up.recv() => Stop::HangUp,
+                _ = self.interrupt.recv() => StopSignal::Interrupt,
+                _ = self.terminate.recv() => StopSignal::Terminate,
+                Some(()) = self.hung_up.recv() => StopSignal::HangUp,
             };
             let now = Instant::now();
             if self.last.is_none_or(|last| now.duration_since(last) >= REPEATED_WITHIN) {

@@ -1,6 +1,6 @@
 //! `strandline topic accept-loss`, and what readers and the doctor say before it.
 
-use crate::common::{Gateway, Process, Single, assert_says, http, wait_for};
+use crate::common::{Gateway, Process, SingleNode, assert_says, http, wait_for};
 use serde_json::json;
 use std::fs::{self, File};
 use std::path::Path;
@@ -22,7 +22,7 @@ fn damage(data_dir: &Path, text: &str) {
 
 #[test]
 fn a_lost_batch_stops_only_its_readers_until_one_command_gives_it_up() {
-    let mut node = Single::start(&[]);
+    let mut node = SingleNode::start(&[]);
     node.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     ["first\n", "second\n", "third\n"].into_iter().for_each(|line| node.cli.produce_ok(&["t"], line));
     node.stop();

@@ -1,6 +1,8 @@
 //! Clients explain an advertised address that does not lead to its node, and do not blame one whose node is down.
 
-use crate::common::{Cli, Dev, GUARD, Node, NodeFlags, Process, Single, assert_says, free_ports, wait_for};
+use crate::common::{
+    Cli, Dev, GUARD, Node, NodeFlags, Process, SingleNode, assert_says, free_ports, wait_for,
+};
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
@@ -36,7 +38,7 @@ fn warning_of(cli: &Cli, args: &[&str]) -> String {
 fn each_command_names_the_node_its_address_the_setting_and_a_listener_that_works() {
     let closed = address();
     let network = address();
-    let single = Single::start(&[
+    let single = SingleNode::start(&[
         "--advertise-grpc",
         &closed,
         "--listeners",
@@ -147,7 +149,7 @@ async fn the_address_of_a_node_that_is_down_is_not_blamed() {
 #[test]
 fn the_address_of_a_node_without_a_free_connection_is_not_blamed() {
     let advertised = address();
-    let single = Single::start(&["--advertise-grpc", &advertised]);
+    let single = SingleNode::start(&["--advertise-grpc", &advertised]);
     single.cli.ok(&["topic", "create", "t"]);
     // Beyond max.connections, a listener closes each new connection at once.
     let full = TcpListener::bind(&advertised).unwrap();
@@ -182,7 +184,7 @@ fn run_proxy(listener: &TcpListener, node: &str, passed_on: &mpsc::Sender<()>) -
 #[tokio::test]
 async fn the_address_of_a_proxy_that_has_failed_for_a_moment_is_not_blamed() {
     let advertised = address();
-    let single = Single::start(&["--advertise-grpc", &advertised]);
+    let single = SingleNode::start(&["--advertise-grpc", &advertised]);
     let listener = TcpListener::bind(&advertised).unwrap();
     let node = single.cli.bootstrap.clone();
     let (sender, passed_on) = mpsc::channel();
@@ -207,7 +209,7 @@ fn bench_load_says_that_its_http_and_kafka_addresses_are_advertised() {
         ("kafka", "--listen-kafka", "--advertise-kafka", "advertise.kafka"),
     ] {
         let closed = address();
-        let single = Single::start(&[listen, &address(), advertise, &closed]);
+        let single = SingleNode::start(&[listen, &address(), advertise, &closed]);
         single.cli.refuses(&["bench", "load", "--via", via], "", 4, &[&closed, setting]);
     }
 }

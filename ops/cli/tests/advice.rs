@@ -14,14 +14,14 @@ fn recommended<'a>(text: &'a str, words: &str) -> Vec<&'a str> {
     command.unwrap_or_else(|| panic!("no command with {words:?} in:\n{text}")).split(' ').collect()
 }
 
-/// A command that follows its order.
-struct Order {
+/// A running command that shows the progress of the work that it has requested.
+struct RunningCommand {
     process: Process,
     lines: Receiver<String>,
 }
 
-impl Order {
-    fn give(cli: &Cli, args: &[&str]) -> Order {
+impl RunningCommand {
+    fn spawn(cli: &Cli, args: &[&str]) -> RunningCommand {
         let mut child = cli.command(args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let printed = BufReader::new(child.stderr.take().unwrap()).lines();
         let (sender, lines) = mpsc::channel();
@@ -31,7 +31,7 @@ impl Order {
                 let _ = sender.send(line);
             }
         });
-        Order { process: Process(child), lines }
+        RunningCommand { process: Process(child), lines }
     }
 
     /// Returns the first line of progress that gives this reason.
@@ -104,7 +104,7 @@ fn a_node_that_has_lost_the_only_replica_of_partitions_comes_back() {
 
     accept_loss(&cli, &cli.fails(&["topic", "accept-loss", "damaged", "--yes"], "").1, "damaged");
 
-    let reassign = Order::give(&cli, &["topic", "reassign", "moved", "--to", "2"]);
+    let reassign = RunningCommand::spawn(&cli, &["topic", "reassign", "moved", "--to", "2"]);
     let line = reassign.waits_because("moved-0: no replica is running, node 3 is down");
     wait_for("the list to say so", || {
         cli.ok(&["cluster", "moves"]).contains("moved-0: no replica is running")
@@ -141,14 +141,14 @@ fn orders_that_wait_for_running_nodes_name_the_command_that_ends_the_wait() {
     cli.ok(&recommended(&refusal, "--undo"));
     cli.ok(&["cluster", "drain", "2", "--leaders-only"]);
     cli.ok(&["cluster", "drain", "3", "--undo"]);
-    let drain = Order::give(&cli, &hand_over);
+    let drain = RunningCommand::spawn(&cli, &hand_over);
     cli.ok(&recommended(&drain.waits_because("u-0: only node 2 could take over"), "--undo"));
     drain.ends_with(0);
     cli.ok(&["cluster", "drain", "1", "--undo"]);
 
     // No node may take a replica.
     let refusal = cli.fails(&["cluster", "replace-node", "1", "--with", "3"], "").1;
-    let alter = Order::give(&cli, &["topic", "alter", "u", "--replication", "3"]);
+    let alter = RunningCommand::spawn(&cli, &["topic", "alter", "u", "--replication", "3"]);
     let line = alter.waits_because("it is cordoned");
     assert_eq!(recommended(&refusal, "uncordon"), recommended(&line, "uncordon"));
     cli.ok(&recommended(&line, "uncordon"));
@@ -159,7 +159,7 @@ fn orders_that_wait_for_running_nodes_name_the_command_that_ends_the_wait() {
     assert_says(&refusal, &["1 partition would have fewer replicas"]);
     cli.ok(&recommended(&refusal, "--leaders-only"));
     cli.ok(&["topic", "alter", "u", "--config", "min.insync.replicas=3"]);
-    let removal = Order::give(&cli, &recommended(&refusal, "remove-node"));
+    let removal = RunningCommand::spawn(&cli, &recommended(&refusal, "remove-node"));
     let line = removal.waits_because("u-0: no other node can take a replica");
     assert_says(&line, &["(1 replica left)"]);
     cli.ok(&recommended(&line, "alter"));
@@ -180,20 +180,20 @@ fn orders_that_wait_for_a_copy_or_an_absent_node_name_the_command_that_ends_the_
     cli.ok(&["cluster", "uncordon", "2"]);
     cli.ok(&["cluster", "uncordon", "3"]);
     cli.ok(&["cluster", "settings", "set", "replica.copy.bytes.per.second=1000"]);
-    let reassign = Order::give(&cli, &["topic", "reassign", "wide", "--to", "2"]);
+    let reassign = RunningCommand::spawn(&cli, &["topic", "reassign", "wide", "--to", "2"]);
     cli.ok(&recommended(&reassign.waits_because("other partitions are being copied first"), "settings"));
     reassign.ends_with(0);
 
     create_on(&cli, "solo", "1", "3");
     cluster.kill(3);
-    let reassign = Order::give(&cli, &["topic", "reassign", "wide:0", "--to", "3"]);
+    let reassign = RunningCommand::spawn(&cli, &["topic", "reassign", "wide:0", "--to", "3"]);
     let line = reassign.waits_because("wide-0: node 3 is down");
     wait_for("the list to say so", || cli.json(&["cluster", "moves"])[0]["waits_for"] == "node 3 is down");
     cli.ok(&recommended(&line, "--cancel"));
     reassign.ends_with(1);
 
-    let drain = Order::give(&cli, &["cluster", "drain", "3"]);
-    let removal = Order::give(&cli, &["cluster", "remove-node", "3"]);
+    let drain = RunningCommand::spawn(&cli, &["cluster", "drain", "3"]);
+    let removal = RunningCommand::spawn(&cli, &["cluster", "remove-node", "3"]);
     let line = removal.waits_because("solo-0: no replica is running");
     assert_eq!(recommended(&drain.waits_because("solo-0"), "elect"), recommended(&line, "elect"));
     accept_loss(&cli, &line, "solo");

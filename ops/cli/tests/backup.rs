@@ -1,7 +1,7 @@
 //! A backup of a cluster in use, restored into another cluster.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
-use crate::common::{Dev, Single, assert_says, wait_for};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
+use crate::common::{Dev, SingleNode, assert_says, wait_for};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -254,8 +254,8 @@ async fn a_restored_cluster_has_the_same_records_offsets_and_configuration() {
 }
 
 #[test]
-fn a_backup_of_all_topics_needs_the_right_to_see_all() {
-    let cluster = Secured::start();
+fn a_backup_of_all_topics_needs_the_permission_to_see_all() {
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "orders"]);
     cluster.admin(&["topic", "create", "secret"]);
     cluster.add_user("alice", "x");
@@ -270,7 +270,7 @@ fn a_backup_of_all_topics_needs_the_right_to_see_all() {
 
 #[test]
 fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
-    let old = Secured::start();
+    let old = SecuredNode::start();
     old.admin(&["topic", "create", "orders"]);
     old.add_user("alice", "of alice");
     old.add_user("bob", "old one");
@@ -300,7 +300,7 @@ fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
     assert!(old.log().lines().any(|line| line.contains("ExportUsers") && line.contains("User:admin")));
     drop(old);
 
-    let new = Secured::start();
+    let new = SecuredNode::start();
     new.add_user("bob", "new one");
     new.admin(&["cluster", "settings", "set", "replica.copy.bytes.per.second=2MiB"]);
     let said = new.admin(&["--json", "cluster", "restore", &path("without")]);
@@ -323,7 +323,7 @@ fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
 /// Regression test: a topic that was deleted while it was copied cost the whole backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     for topic in ["kept", "scratch"] {
         single.cli.ok(&["topic", "create", topic, "--partitions", "1"]);
     }
@@ -352,7 +352,7 @@ async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
 
 #[test]
 fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
-    let old = Single::start(&["--log-retention-ms=-1"]);
+    let old = SingleNode::start(&["--log-retention-ms=-1"]);
     let topic = ["topic", "create", "t", "--partitions", "1"];
     old.cli.ok(&topic);
     old.cli.produce_ok(&["t"], "kept\n");
@@ -361,7 +361,7 @@ fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
     old.cli.ok(&["cluster", "backup", path]);
     let restore = ["cluster", "restore", path];
 
-    let new = Single::start(&[]);
+    let new = SingleNode::start(&[]);
     new.cli.ok(&[&topic[..], &["--config", "cleanup.policy=compact"]].concat());
     new.cli.refuses(&restore, "", 6, &["topic t exists; nothing was restored"]);
     new.cli.ok(&["topic", "delete", "t"]);
@@ -433,7 +433,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
 
 /// Messages and refusals of a restore into a smaller cluster.
 fn refusals(backup: &Path, manifest: &Value) {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let path = backup.to_str().unwrap();
     let file = backup.join("topics/orders/0.batches");
     let whole = std::fs::read(&file).unwrap();
@@ -462,7 +462,7 @@ fn refusals(backup: &Path, manifest: &Value) {
 
 #[test]
 fn a_restore_beside_healthy_topics_shows_its_plan_and_endangers_none() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     for topic in ["audit", "orders"] {
         cli.ok(&["topic", "create", topic, "--partitions", "1"]);

@@ -1,7 +1,7 @@
 //! Every reader of a real node on the records of transactions: SDK, command line, HTTP, backup and ingest pipeline.
 
 use crate::common::http::{get, post};
-use crate::common::{Dev, Gateway, Single, assert_says, partitions, wait_for};
+use crate::common::{Dev, Gateway, SingleNode, assert_says, partitions, wait_for};
 use crate::ingest_archive::{config, set_rules};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -80,7 +80,7 @@ async fn read(client: &Client, from: i64) -> (Vec<i64>, i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sdk_reads_committed_records_and_its_commits_pass_the_rest() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let client = client(&single.cli.bootstrap);
     fill(&client).await;
     let held = hold(&client).await;
@@ -129,7 +129,7 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
 
     // The SDK sends offsets only together with the end of their transaction.
     let kafka = format!("127.0.0.1:{}", crate::common::free_ports(1));
-    let single = Single::start(&["--listen-kafka", &kafka]);
+    let single = SingleNode::start(&["--listen-kafka", &kafka]);
     wait_for("the Kafka listener", || std::net::TcpStream::connect(&kafka).is_ok());
     let client = client(&single.cli.bootstrap);
     client.admin().create_topic(NewTopic::new("t").partitions(2)).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let client = client(&single.cli.bootstrap);
     fill(&client).await;
@@ -265,7 +265,7 @@ async fn http_returns_committed_records_unless_all_are_asked_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_transactions() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let client = client(&single.cli.bootstrap);
     fill(&client).await;
@@ -283,7 +283,7 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
     held.commit().await.unwrap();
     assert_eq!(backup.await.unwrap()["warnings"], json!([]));
 
-    let new = Single::start(&[]);
+    let new = SingleNode::start(&[]);
     new.cli.ok(&["cluster", "restore", &path]);
     let all = self::client(&new.cli.bootstrap).with_isolation(Isolation::Uncommitted);
     assert_eq!(read(&all, 0).await, (vec![0, 1, 6, 10, 11], 13));
@@ -294,7 +294,7 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_does_not_wait_for_transactions_that_begin_after_it() {
     const PARTITIONS: i32 = 20;
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let client = client(&single.cli.bootstrap);
     client.admin().create_topic(NewTopic::new("t").partitions(PARTITIONS)).await.unwrap();
     let earlier = open(&client, &tp(), &["earlier"]).await;
@@ -326,7 +326,7 @@ async fn a_backup_does_not_wait_for_transactions_that_begin_after_it() {
 /// The pipeline's topics refuse transactions as long as they have their `dedup.key`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_ingest_pipeline_counts_streams_and_archives_only_committed_events() {
-    let single = Single::start(&["--ingest-store", "none"]);
+    let single = SingleNode::start(&["--ingest-store", "none"]);
     let cli = &single.cli;
     let client = client(&single.cli.bootstrap);
     let config = config(single.dir.path(), "archive", "jsonl");

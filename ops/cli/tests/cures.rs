@@ -1,7 +1,7 @@
 //! The commands that the status and the doctor recommend. Each is taken from the printed text, and must end the trouble.
 
 use crate::common::{Cli, Node, NodeFlags, assert_says, free_bytes, free_ports, http, wait_for};
-use crate::disks::Mounted;
+use crate::disks::MountedFileSystem;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tempfile::TempDir;
@@ -299,7 +299,7 @@ fn a_full_disk_makes_the_cluster_unhealthy_and_is_relieved_on_request() {
     const MIB: u64 = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node-3");
-    let Some(disk) = Mounted::in_memory(&path, "size=200m") else { return };
+    let Some(disk) = MountedFileSystem::in_memory(&path, "size=200m") else { return };
     let cluster = Cluster::start_in(
         dir,
         ["", "", ""],

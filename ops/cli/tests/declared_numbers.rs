@@ -1,6 +1,6 @@
 //! A topic's number reads back as it was declared, and is limited where it is used.
 
-use crate::common::{Cli, Single, assert_says};
+use crate::common::{Cli, SingleNode, assert_says};
 use serde_json::json;
 
 /// Returns the declared value of a key, and the value in effect.
@@ -13,7 +13,7 @@ fn values(cli: &Cli, topic: &str, key: &str) -> serde_json::Value {
 
 #[test]
 fn a_number_beyond_its_limits_reads_back_as_declared_after_apply_and_after_a_restore() {
-    let original = Single::start(&[]);
+    let original = SingleNode::start(&[]);
     let cli = &original.cli;
     let directory = crate::common::tempdir().unwrap();
     let file = directory.path().join("topics.yaml");
@@ -29,14 +29,14 @@ fn a_number_beyond_its_limits_reads_back_as_declared_after_apply_and_after_a_res
 
     let backup = directory.path().join("backup");
     cli.ok(&["cluster", "backup", backup.to_str().unwrap()]);
-    let restored = Single::start(&[]);
+    let restored = SingleNode::start(&[]);
     restored.cli.ok(&["cluster", "restore", backup.to_str().unwrap()]);
     assert_eq!(values(&restored.cli, "t", "max.message.bytes"), json!(["104857600", "62914560"]));
 }
 
 #[test]
 fn writes_follow_the_numbers_in_effect() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     cli.ok(&["topic", "create", "t", "--config=max.message.bytes=1", "--config=min.insync.replicas=5000"]);
     assert_eq!(values(cli, "t", "min.insync.replicas"), json!(["5000", "1"]));

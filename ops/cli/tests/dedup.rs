@@ -2,7 +2,7 @@
 //! crash.
 
 use crate::common::http::{get, post, try_request};
-use crate::common::{Dev, Single, wait_for};
+use crate::common::{Dev, SingleNode, wait_for};
 use serde_json::{Value, json};
 
 /// Sends a record until a leader has been found, as a client would.
@@ -87,7 +87,7 @@ fn invalid_settings_of_the_key_are_refused_with_the_allowed_ones() {
 
 #[test]
 fn produce_counts_only_the_records_that_were_written() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     cli.ok(&["topic", "create", "t", "--partitions", "1", "--config", "dedup.key=key"]);
     let lines = "a:1\nb:2\n";

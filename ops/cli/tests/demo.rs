@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const PATH: &str = "/v1/demo";
 
-fn put(address: &str, body: &str) -> http::Answer {
+fn put(address: &str, body: &str) -> http::Response {
     http::request(address, "PUT", PATH, &["content-type: application/json"], body)
 }
 
@@ -160,7 +160,7 @@ fn the_key_of_the_demonstration_lets_no_caller_fail_the_store() {
 }
 
 #[test]
-fn without_an_answer_from_the_cluster_a_gateway_does_not_claim_that_no_demonstration_runs() {
+fn without_a_response_from_the_cluster_a_gateway_does_not_claim_that_no_demonstration_runs() {
     let dev = Dev::start(1);
     let gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
     wait_for_free_lease(&gateway.address);

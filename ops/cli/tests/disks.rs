@@ -15,33 +15,33 @@ fn system(program: &str, args: &[&str]) -> bool {
 }
 
 /// A separate file system, unmounted when dropped.
-pub struct Mounted(PathBuf);
+pub struct MountedFileSystem(PathBuf);
 
-impl Mounted {
+impl MountedFileSystem {
     /// Mounts a file system in memory. `None`, with a note, where this is not possible.
-    pub fn in_memory(path: &Path, options: &str) -> Option<Mounted> {
+    pub fn in_memory(path: &Path, options: &str) -> Option<MountedFileSystem> {
         std::fs::create_dir_all(path).expect("a directory");
-        Mounted::with(path, &["-t", "tmpfs", "-o", options, "tmpfs"])
+        MountedFileSystem::with(path, &["-t", "tmpfs", "-o", options, "tmpfs"])
     }
 
     /// Mounts a file that holds an ext4 file system, which can be frozen.
-    fn ext4(path: &Path, mib: u64) -> Option<Mounted> {
+    fn ext4(path: &Path, mib: u64) -> Option<MountedFileSystem> {
         std::fs::create_dir_all(path).expect("a directory");
         let image = path.with_extension("ext4");
         std::fs::File::create(&image).and_then(|file| file.set_len(mib << 20)).expect("an image");
         let image = image.to_str().expect("a path");
         installed(&["mkfs.ext4", "fsfreeze"]).then_some(())?;
         assert!(system("mkfs.ext4", &["-q", image]));
-        Mounted::with(path, &["-o", "loop", image])
+        MountedFileSystem::with(path, &["-o", "loop", image])
     }
 
-    fn with(path: &Path, args: &[&str]) -> Option<Mounted> {
+    fn with(path: &Path, args: &[&str]) -> Option<MountedFileSystem> {
         installed(&["mount", "umount"]).then_some(())?;
         if !system("mount", &[args, &[path.to_str().expect("a path")]].concat()) {
             crate::skip::note("this process may not mount a file system");
             return None;
         }
-        Some(Mounted(path.to_owned()))
+        Some(MountedFileSystem(path.to_owned()))
     }
 
     fn freeze(&self, frozen: bool) -> bool {
@@ -49,7 +49,7 @@ impl Mounted {
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedFileSystem {
     fn drop(&mut self) {
         self.freeze(false);
         system("umount", &["-l", self.0.to_str().expect("a path")]);
@@ -93,7 +93,7 @@ fn all_take_records(cli: &Cli, topic: &str, partitions: u32) {
 #[test]
 fn leadership_leaves_a_node_whose_disk_fills_up_and_a_restart_does_not_bring_it_back() {
     let dir = tempfile::tempdir().expect("a directory");
-    let Some(disk) = Mounted::in_memory(&dir.path().join("node-3"), "size=200m") else { return };
+    let Some(disk) = MountedFileSystem::in_memory(&dir.path().join("node-3"), "size=200m") else { return };
     let (nodes, cli) = trio(
         dir.path(),
         &[
@@ -142,7 +142,7 @@ fn leadership_leaves_a_node_whose_disk_fills_up_and_a_restart_does_not_bring_it_
 #[test]
 fn a_node_whose_disk_hangs_closes_its_connections_and_ends() {
     let dir = tempfile::tempdir().expect("a directory");
-    let Some(disk) = Mounted::ext4(&dir.path().join("node-3"), 400) else { return };
+    let Some(disk) = MountedFileSystem::ext4(&dir.path().join("node-3"), 400) else { return };
     let (mut nodes, cli) = trio(dir.path(), &[]);
     nodes[2] = nodes[2].with(&["--disk-stall-ms", "3000", "--disk-hang-timeout-ms", "4000"]);
     let mut running: Vec<Node> = nodes.iter().map(Node::start).collect();
@@ -202,7 +202,7 @@ fn nodes_that_start_before_the_volume_of_their_logs_is_mounted_lose_nothing() {
 fn a_disk_that_is_mounted_read_only_is_named_as_the_cause() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("node-1");
-    let Some(_disk) = Mounted::in_memory(&path, "ro,size=1m") else { return };
+    let Some(_disk) = MountedFileSystem::in_memory(&path, "ro,size=1m") else { return };
     let node = NodeFlags::new(1, &path, &[]);
     node.with(&["--form-cluster", &format!("1=127.0.0.1:{}", node.peer)])
         .refused(1, &["mounted read-only", "node-1"]);

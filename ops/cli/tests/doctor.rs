@@ -165,7 +165,7 @@ fn the_version_names_the_commit_that_the_program_was_built_from() {
 }
 
 #[test]
-fn without_a_node_the_doctor_says_that_none_answers() {
+fn without_a_node_the_doctor_says_that_none_responds() {
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", free_ports(1)) };
     cli.refuses(&["--timeout", "1s", "cluster", "doctor"], "", 4, &["cannot connect to the cluster"]);
 }

@@ -1,7 +1,7 @@
 //! Failed commands say what to do and have an exit code that scripts can rely on, and nothing that was
 //! acknowledged is lost.
 
-use crate::common::{Cli, Dev, Node, NodeFlags, Single, free_bytes, free_ports, signal, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, SingleNode, free_bytes, free_ports, signal, wait_for};
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;
@@ -24,7 +24,7 @@ fn filled(cli: &Cli, topic: &str, flags: &[&str]) -> String {
 
 #[test]
 fn an_unknown_topic_is_named_with_a_hint_and_nothing_is_created() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let kept = filled(&single.cli, "kept", &[]);
     let says = &["nosuch", "strandline topic list"];
     single.cli.refuses(&["produce", "nosuch"], "x\n", 3, says);
@@ -49,7 +49,7 @@ fn an_unknown_topic_is_named_with_a_hint_and_nothing_is_created() {
 
 #[test]
 fn an_unknown_group_is_reported_and_not_created_by_a_typo() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     filled(cli, "t", &[]);
     let reset = ["group", "reset", "nosuch", "--topic", "t", "--to", "earliest"];
@@ -74,7 +74,7 @@ fn an_unknown_group_is_reported_and_not_created_by_a_typo() {
 
 #[test]
 fn a_record_over_max_message_bytes_is_refused_alone() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let mut kept = filled(cli, "small", &["--config", "max.message.bytes=2000"]);
     let big = "x".repeat(5000);
@@ -98,7 +98,7 @@ fn a_record_over_max_message_bytes_is_refused_alone() {
 
 #[test]
 fn full_batches_respect_the_nodes_own_message_max_bytes() {
-    let single = Single::start(&["--message-max-bytes", "20000"]);
+    let single = SingleNode::start(&["--message-max-bytes", "20000"]);
     let kept = filled(&single.cli, "t", &[]);
     let many = numbers(100..20_000);
     single.cli.produce_ok(&["t"], &many);
@@ -107,7 +107,7 @@ fn full_batches_respect_the_nodes_own_message_max_bytes() {
 
 #[test]
 fn a_data_directory_of_another_node_or_cluster_or_in_use_is_left_alone() {
-    let mut single = Single::start(&[]);
+    let mut single = SingleNode::start(&[]);
     let kept = filled(&single.cli, "kept", &[]);
     let dir = single.flags.dir.clone();
     let second = NodeFlags::new(1, &dir, &[]);
@@ -185,7 +185,7 @@ fn a_bad_configuration_is_explained_and_an_unknown_key_corrected() {
 
 #[test]
 fn a_bad_configuration_of_a_topic_changes_nothing() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let kept = filled(cli, "kept", &["--config", "retention.ms=3600000"]);
     let before = cli.json(&["topic", "describe", "kept"])["configs"].clone();
@@ -222,7 +222,7 @@ fn a_bad_configuration_of_a_topic_changes_nothing() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn a_group_commits_what_was_written_and_not_what_was_read() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let lines = filled(cli, "t", &[]);
     let committed = |group: &str| {
@@ -255,7 +255,7 @@ fn a_group_commits_what_was_written_and_not_what_was_read() {
 
 #[test]
 fn offsets_of_a_group_with_members_cannot_be_changed_from_outside() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     filled(cli, "t", &[]);
     let past = ["group", "reset", "g", "--topic", "t", "--to", "99999999", "--create"];
@@ -287,7 +287,7 @@ fn offsets_of_a_group_with_members_cannot_be_changed_from_outside() {
 
 #[test]
 fn produce_creates_a_topic_only_where_the_cluster_allows_it() {
-    let single = Single::start(&["--auto-create-topics-enable", "true"]);
+    let single = SingleNode::start(&["--auto-create-topics-enable", "true"]);
     single.cli.produce_ok(&["made"], "x\n");
     assert_eq!(single.cli.read("made"), "x\n");
     single.cli.refuses(&["topic", "describe", "asked"], "", 3, &["asked"]);
@@ -299,7 +299,7 @@ fn the_port_of_another_listener_is_refused_at_once() {
     let port = free_ports(2);
     let kafka = format!("127.0.0.1:{port}");
     let http = format!("127.0.0.1:{}", port + 1);
-    let single = Single::start(&["--listen-kafka", &kafka, "--listen-http", &http]);
+    let single = SingleNode::start(&["--listen-kafka", &kafka, "--listen-http", &http]);
     let peer = format!("127.0.0.1:{}", single.flags.peer);
     let begun = std::time::Instant::now();
     for (address, says) in
@@ -377,7 +377,7 @@ fn without_a_majority_a_read_fails_definitely_and_names_the_last_error() {
 
 #[tokio::test]
 async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
-    let single = Single::start(&["--log-retention-check-interval-ms", "50"]);
+    let single = SingleNode::start(&["--log-retention-check-interval-ms", "50"]);
     let cli = &single.cli;
     // Deleted on request.
     let lines = filled(cli, "deleted", &[]);
@@ -453,7 +453,7 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let filler_bytes = (free / 4).min(2 << 30);
     let reserved = (free - filler_bytes / 2).to_string();
     let flags = ["--disk-reserved-bytes", &reserved, "--journal-file-bytes", "4MiB"];
-    let mut single = Single::start_in(tempfile::tempdir().unwrap(), &flags);
+    let mut single = SingleNode::start_in(tempfile::tempdir().unwrap(), &flags);
     let kept = filled(&single.cli, "kept", &[]);
 
     let filler = Filler::new(&place.path().join("filler"), filler_bytes);
@@ -462,7 +462,7 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let timeout = Duration::from_secs(3);
     let producer = client.producer().delivery_timeout(timeout).build().unwrap();
     let mut acknowledged = 0_u64;
-    let mut unanswered = 0_u64;
+    let mut unknown = 0_u64;
     let mut attempts = 0..512;
     let error = loop {
         // The node checks the free space again only after some megabytes.
@@ -474,7 +474,7 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
             Err(error)
                 if error.last_broker_error() != Some(ErrorCode::StorageFull) && sent.elapsed() >= timeout =>
             {
-                unanswered += u64::from(error.may_have_happened());
+                unknown += u64::from(error.may_have_happened());
             }
             // The timeout has passed while a retry was under way.
             Err(error) if error.may_have_happened() && error.last_broker_error().is_some() => {}
@@ -509,8 +509,8 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let big = single.cli.json(&["topic", "describe", "big"]);
     let written = big["partitions"][0]["high_watermark"].as_u64().unwrap();
     assert!(
-        (acknowledged..=acknowledged + unanswered).contains(&written),
-        "{written} records were written, {acknowledged} acknowledged and {unanswered} unanswered"
+        (acknowledged..=acknowledged + unknown).contains(&written),
+        "{written} records were written, {acknowledged} acknowledged and {unknown} unanswered"
     );
 }
 

@@ -1,6 +1,6 @@
 //! Whole records on the command line: headers, tombstones, the last ones, export and import.
 
-use crate::common::{Gateway, Single, assert_says, http, sorted};
+use crate::common::{Gateway, SingleNode, assert_says, http, sorted};
 
 /// As `consume --json` prints them.
 const EXPORT: &str = r#"{"topic":"t","partition":0,"offset":0,"timestamp_ms":1,"key":"a","value":"two\nlines"}
@@ -15,7 +15,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[test]
 fn records_are_written_whole_and_read_from_the_end() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let gateway = Gateway::start(&cli.bootstrap);
     for (topic, partitions) in [("t", "2"), ("web", "2"), ("one", "1")] {

@@ -2,7 +2,7 @@
 //! that names the cause.
 
 use crate::common::http::{get, post, request};
-use crate::common::{Cli, Gateway, Single, wait_for};
+use crate::common::{Cli, Gateway, SingleNode, wait_for};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::process::Output;
@@ -32,7 +32,7 @@ fn wait_for_totals(gateway: &Gateway, client: &str, expected: (u64, f64)) {
 
 #[test]
 fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
-    let single = Single::start(&["--auto-create-topics-enable", "true"]);
+    let single = SingleNode::start(&["--auto-create-topics-enable", "true"]);
     let cli = &single.cli;
     let gateway = Gateway::start(&cli.bootstrap);
     let header = "client;type;amount;date\n";
@@ -89,7 +89,7 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
 
 #[test]
 fn events_that_differ_count_and_repeated_ones_do_not() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let gateway = Gateway::start(&single.cli.bootstrap);
     let send = |headers: &[&str], body: &str| {
         let response = request(&gateway.address, "POST", "/api/events", headers, body).expect(200);
@@ -139,7 +139,7 @@ fn events_that_differ_count_and_repeated_ones_do_not() {
 
 #[test]
 fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     // As the first release made its topics.
     for topic in ["ingest.events", "ingest.rejected", "ingest.dlq"] {
         single.cli.ok(&["topic", "create", topic, "--config", "dedup.key=header:ingest-id"]);
@@ -168,7 +168,7 @@ fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
 
 #[test]
 fn any_json_or_text_can_be_stored_as_it_is() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let gateway = Gateway::start(&single.cli.bootstrap);
     single.cli.ok(&["topic", "create", "logs", "--partitions", "1"]);
     let send = |path: &str, kind: &str, body: &str| {
@@ -190,7 +190,7 @@ fn any_json_or_text_can_be_stored_as_it_is() {
 
 #[test]
 fn refused_requests_say_what_to_send_instead() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let gateway = Gateway::start(&single.cli.bootstrap);
     let form = ["content-type: multipart/form-data; boundary=b"];
     let upload =

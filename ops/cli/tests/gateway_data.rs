@@ -1,14 +1,14 @@
 //! Events over HTTP on real nodes: records can be read back from any gateway, and errors say what is wrong.
 
 use crate::common;
-use crate::common::http::{Answer, get, post, request};
+use crate::common::http::{Response, get, post, request};
 use crate::common::{Dev, Gateway, http, wait_for};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-fn send(address: &str, path: &str, kind: &str, body: &str) -> Answer {
+fn send(address: &str, path: &str, kind: &str, body: &str) -> Response {
     request(address, "POST", path, &[&format!("content-type: {kind}")], body)
 }
 
@@ -20,15 +20,15 @@ fn events_go_in_and_come_out_of_any_node() {
     let two = dev.http(2);
     let three = dev.http(3);
     the_default_topic_appears_by_itself(&one, &two);
-    batches_are_answered_in_their_order(&two, &three);
+    batches_get_responses_in_their_order(&two, &three);
     topics_and_offsets(&three, &one);
     errors_are_problem_documents(&one);
     cloud_events_in_every_mode(&one, &two);
-    a_retry_returns_the_first_answer(&one);
+    a_retry_returns_the_first_response(&one);
     a_group_joins_polls_commits_and_leaves(&one, &two);
-    a_waiting_read_is_answered_when_a_record_comes(&two, &three);
+    a_waiting_read_returns_when_a_record_comes(&two, &three);
     the_cluster_is_described(&three);
-    bytes_after_a_body_do_not_delay_the_answer(&one);
+    bytes_after_a_body_do_not_delay_the_response(&one);
     added_partitions_are_found(&dev, &one);
 }
 
@@ -58,7 +58,7 @@ fn the_default_topic_appears_by_itself(one: &str, two: &str) {
 }
 
 /// Old clients send an additional line end after the body.
-fn bytes_after_a_body_do_not_delay_the_answer(one: &str) {
+fn bytes_after_a_body_do_not_delay_the_response(one: &str) {
     let mut stream = TcpStream::connect(one).unwrap();
     stream.set_read_timeout(Some(common::GUARD)).unwrap();
     stream
@@ -69,7 +69,7 @@ fn bytes_after_a_body_do_not_delay_the_answer(one: &str) {
     assert_eq!(&response, b"HTTP/1.1 200 OK");
 }
 
-fn batches_are_answered_in_their_order(two: &str, three: &str) {
+fn batches_get_responses_in_their_order(two: &str, three: &str) {
     let array = post(two, "/produce", r#"[{"value":1},{"value":2},{"value":3}]"#).expect(200);
     let offsets: Vec<_> = array["results"].as_array().unwrap().iter().map(|r| r["offset"].clone()).collect();
     assert_eq!(offsets, [2, 3, 4]);
@@ -105,7 +105,7 @@ fn topics_and_offsets(three: &str, one: &str) {
 }
 
 fn errors_are_problem_documents(one: &str) {
-    let problem = |response: Answer, status: u16, kind: &str| -> Value {
+    let problem = |response: Response, status: u16, kind: &str| -> Value {
         assert_eq!(response.header("content-type"), Some("application/problem+json"), "{response:?}");
         let document = response.expect(status);
         assert_eq!(document["type"], format!("/docs#{kind}"), "{document}");
@@ -161,7 +161,7 @@ fn cloud_events_in_every_mode(one: &str, two: &str) {
     assert_eq!(send(one, "/produce", "application/cloudevents+avro", "{}").expect(415)["status"], 415);
 }
 
-fn a_retry_returns_the_first_answer(one: &str) {
+fn a_retry_returns_the_first_response(one: &str) {
     // An event without a time gets its time of arrival, so only the key shows that this is the same one.
     let event = || {
         let headers = ["content-type: application/json", "idempotency-key: event-1"];
@@ -248,7 +248,7 @@ fn a_group_joins_polls_commits_and_leaves(one: &str, two: &str) {
     assert_eq!(nowhere.expect(404)["type"], "/docs#unknown-topic");
 }
 
-fn a_waiting_read_is_answered_when_a_record_comes(two: &str, three: &str) {
+fn a_waiting_read_returns_when_a_record_comes(two: &str, three: &str) {
     post(two, "/v1/topics", r#"{"name":"quiet"}"#).expect(201);
     assert_eq!(get(two, "/consume?topic=quiet&wait_ms=200").expect(200)["events"], json!([]));
     std::thread::scope(|scope| {
@@ -269,17 +269,17 @@ fn the_cluster_is_described(three: &str) {
 
 #[test]
 fn excess_requests_get_429_before_their_body_is_read() {
-    let single = common::Single::start(&[]);
+    let single = common::SingleNode::start(&[]);
     let limits = ["--http-client-rate", "1", "--http-client-burst", "3", "--http-client-header", "x-client"];
     let gateway = Gateway::start_with(&single.cli.bootstrap, &limits);
     let come = |client: &str| {
         let client = format!("x-client: {client}");
         request(&gateway.address, "POST", "/produce", &[&client], r#"{"value":1}"#)
     };
-    let responses: Vec<Answer> = (0..4).map(|_| come("a")).collect();
+    let responses: Vec<Response> = (0..4).map(|_| come("a")).collect();
     let statuses: Vec<u16> = responses.iter().map(|response| response.status).collect();
     assert_eq!(statuses[0], 200);
-    let refused: Vec<&Answer> = responses.iter().filter(|response| response.status == 429).collect();
+    let refused: Vec<&Response> = responses.iter().filter(|response| response.status == 429).collect();
     for response in &refused {
         assert!(response.header("retry-after").is_some_and(|wait| wait.parse::<u64>().is_ok_and(|s| s >= 1)));
         assert_eq!(response.json()["may_have_happened"], false);
@@ -328,14 +328,14 @@ fn excess_requests_get_429_before_their_body_is_read() {
     });
     slow.set_read_timeout(Some(common::GUARD)).unwrap();
     assert_eq!(response.unwrap().expect(429)["type"], "/docs#too-many-bytes-in-flight");
-    assert_eq!(http::read_answer(&mut slow).unwrap().expect(408)["type"], "/docs#body-too-slow");
+    assert_eq!(http::read_response(&mut slow).unwrap().expect(408)["type"], "/docs#body-too-slow");
     let large = format!("content-length: {}", 1_u64 << 40);
     let refused = request(&address, "POST", "/produce", &[&large], "");
     assert_eq!(refused.expect(413)["type"], "/docs#body-too-large");
     let mut chunked = TcpStream::connect(&address).unwrap();
     let head = "POST /produce HTTP/1.1\r\nhost: x\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
     write!(chunked, "{head}fa0\r\n{}\r\n0\r\n\r\n", " ".repeat(4000)).unwrap();
-    assert_eq!(http::read_answer(&mut chunked).unwrap().status, 413);
+    assert_eq!(http::read_response(&mut chunked).unwrap().status, 413);
     // Endless headers are refused.
     let mut endless = TcpStream::connect(&address).unwrap();
     endless.write_all(b"POST /produce HTTP/1.1\r\n").unwrap();

@@ -1,6 +1,6 @@
 //! Records with schemas over HTTP: written from JSON, and read as JSON.
 
-use crate::common::{Gateway, Single, http, wait_for};
+use crate::common::{Gateway, SingleNode, http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
@@ -11,24 +11,24 @@ const SHIPPING: &str = r#"syntax = "proto3"; package shop;
     message Parcel { uint64 grams = 1; } message Label { string to = 1; }"#;
 
 /// A gateway in front of one node.
-struct Site {
+struct Deployment {
     gateway: Gateway,
-    node: Single,
+    node: SingleNode,
 }
 
-impl Site {
-    fn start() -> Site {
-        let node = Single::start(&[]);
+impl Deployment {
+    fn start() -> Deployment {
+        let node = SingleNode::start(&[]);
         let gateway = Gateway::start(&node.cli.bootstrap);
         wait_for("the gateway to be ready", || http::get(&gateway.address, "/readyz").status == 200);
-        Site { gateway, node }
+        Deployment { gateway, node }
     }
 
-    fn get(&self, path: &str) -> http::Answer {
+    fn get(&self, path: &str) -> http::Response {
         http::get(&self.gateway.address, path)
     }
 
-    fn post(&self, path: &str, body: &str) -> http::Answer {
+    fn post(&self, path: &str, body: &str) -> http::Response {
         let headers = ["content-type: application/json", "confluent-accept-unknown-properties: true"];
         http::request(&self.gateway.address, "POST", path, &headers, body)
     }
@@ -43,11 +43,11 @@ impl Site {
         self.post(&format!("/subjects/{subject}/versions"), &body).expect(200)
     }
 
-    fn write(&self, topic: &str, events: &str) -> http::Answer {
+    fn write(&self, topic: &str, events: &str) -> http::Response {
         self.post(&format!("/v1/topics/{topic}/records"), events)
     }
 
-    fn read(&self, topic: &str, query: &str) -> http::Answer {
+    fn read(&self, topic: &str, query: &str) -> http::Response {
         self.get(&format!("/v1/topics/{topic}/records?{query}"))
     }
 
@@ -70,7 +70,7 @@ impl Site {
     }
 }
 
-fn events(response: &http::Answer) -> Vec<Value> {
+fn events(response: &http::Response) -> Vec<Value> {
     response.expect(200)["events"].as_array().expect("events").clone()
 }
 
@@ -91,20 +91,20 @@ fn binary(value: &[u8]) -> Value {
 
 #[test]
 fn records_are_encoded_and_decoded_with_schemas_of_the_registry() {
-    let site = Site::start();
-    let order = site.register("orders-value", "AVRO", ORDER);
-    each_type_keeps_its_values(&site, &order["id"]);
-    a_header_names_the_schema(&site, &order);
-    records_that_cannot_be_decoded_come_as_they_are_stored(&site, &order["id"]);
-    a_batch_with_a_wrong_event_writes_nothing(&site, &order);
-    answers_and_requests_stay_small_when_records_grow(&site);
+    let deployment = Deployment::start();
+    let order = deployment.register("orders-value", "AVRO", ORDER);
+    each_type_keeps_its_values(&deployment, &order["id"]);
+    a_header_names_the_schema(&deployment, &order);
+    records_that_cannot_be_decoded_come_as_they_are_stored(&deployment, &order["id"]);
+    a_batch_with_a_wrong_event_writes_nothing(&deployment, &order);
+    responses_and_requests_stay_small_when_records_grow(&deployment);
 }
 
-fn each_type_keeps_its_values(site: &Site, order: &Value) {
-    let key = &site.register("orders-key", "AVRO", r#"["null","long"]"#)["id"];
-    let shipping = &site.register("shipping", "PROTOBUF", SHIPPING)["id"];
-    let price = &site.register("price", "JSON", r#"{"type":"object"}"#)["id"];
-    site.create("orders");
+fn each_type_keeps_its_values(deployment: &Deployment, order: &Value) {
+    let key = &deployment.register("orders-key", "AVRO", r#"["null","long"]"#)["id"];
+    let shipping = &deployment.register("shipping", "PROTOBUF", SHIPPING)["id"];
+    let price = &deployment.register("price", "JSON", r#"{"type":"object"}"#)["id"];
+    deployment.create("orders");
     let values = [
         (r#"{"id":-9007199254740993,"note":"é"}"#, r#"{"version":"latest"}"#.to_owned(), format!("{order}")),
         (
@@ -124,18 +124,18 @@ fn each_type_keeps_its_values(site: &Site, order: &Value) {
     for (value, schema, _) in &values {
         let event =
             format!(r#"{{"key":7,"keySchema":{{"version":1}},"value":{value},"valueSchema":{schema}}}"#);
-        site.write("orders", &event).expect(200);
+        deployment.write("orders", &event).expect(200);
     }
-    site.write("orders", r#"[{"key":"k","value":{"plain":1.50}},{"value":null}]"#).expect(200);
+    deployment.write("orders", r#"[{"key":"k","value":{"plain":1.50}},{"value":null}]"#).expect(200);
 
-    let plain = site.read("orders", "");
+    let plain = deployment.read("orders", "");
     assert!(!plain.body.contains("Schema") && !plain.body.contains("Error"), "{plain:?}");
     assert_eq!(stored(&events(&plain)[2]), framed(shipping, &[2, 2, 10, 1, b'x']));
-    let poll = site.join("orders");
+    let poll = deployment.join("orders");
     let responses = [
-        site.read("orders", "decode=true"),
-        site.get("/consume?topic=orders&decode=true"),
-        site.get(&format!("{poll}?decode=true&wait_ms=30000")),
+        deployment.read("orders", "decode=true"),
+        deployment.get("/consume?topic=orders&decode=true"),
+        deployment.get(&format!("{poll}?decode=true&wait_ms=30000")),
     ];
     for response in responses {
         for (value, _, used) in &values {
@@ -147,65 +147,67 @@ fn each_type_keeps_its_values(site: &Site, order: &Value) {
         assert!(response.body.contains(r#""key":"k","value":{"plain":1.50},"headers""#), "{response:?}");
         assert!(response.body.contains(r#""key":null,"value":null,"headers""#), "{response:?}");
     }
-    site.assert_copy_is_equal("orders");
+    deployment.assert_copy_is_equal("orders");
 }
 
-fn a_header_names_the_schema(site: &Site, order: &Value) {
+fn a_header_names_the_schema(deployment: &Deployment, order: &Value) {
     let header = |schema: &Value, path: &[u8]| {
         let hex = schema["guid"].as_str().expect("a guid").replace('-', "");
         let guid = u128::from_str_radix(&hex, 16).expect("hexadecimal").to_be_bytes();
         json!({"base64": BASE64.encode([&[1][..], &guid, path].concat())})
     };
-    let shipping = site.register("shipping", "PROTOBUF", SHIPPING);
+    let shipping = deployment.register("shipping", "PROTOBUF", SHIPPING);
     let mut written = [binary(&[6, 0]), binary(&[10, 1, b'x'])];
     written[0]["headers"] = json!({"__value_schema_id": header(order, &[]), "other": "stays"});
     written[1]["headers"] = json!({"__value_schema_id": header(&shipping, &[2, 2])});
-    site.create("guids");
-    site.write("guids", &json!(written).to_string()).expect(200);
-    let read = events(&site.read("guids", "decode=true"));
+    deployment.create("guids");
+    deployment.write("guids", &json!(written).to_string()).expect(200);
+    let read = events(&deployment.read("guids", "decode=true"));
     assert_eq!(read[0]["value"], json!({"id": 3, "note": null}));
     assert_eq!(read[0]["valueSchema"], json!({"id": order["id"], "guid": order["guid"]}));
     assert_eq!(read[0]["headers"], json!({"other": "stays"}));
     assert_eq!(read[1]["value"], json!({"to": "x"}));
-    site.assert_copy_is_equal("guids");
+    deployment.assert_copy_is_equal("guids");
 
     let id = u32::try_from(order["id"].as_u64().expect("an id")).expect("four bytes").to_be_bytes();
     let mut by_id = binary(&[6, 0]);
     by_id["headers"] = json!({"__value_schema_id": {"base64": BASE64.encode([&[0][..], &id].concat())}});
-    site.write("guids", &by_id.to_string()).expect(200);
-    let cli = &site.node.cli;
+    deployment.write("guids", &by_id.to_string()).expect(200);
+    let cli = &deployment.node.cli;
     let export = cli.ok(&["consume", "guids", "--exit-at-end", "--decode", "--json"]);
     assert_eq!(export.matches(r#""value_schema""#).count(), 3, "{export}");
-    site.create("imported");
+    deployment.create("imported");
     cli.produce_ok(&["imported", "--input", "records"], &export);
-    site.create("posted");
-    site.write("posted", &export).expect(200);
+    deployment.create("posted");
+    deployment.write("posted", &export).expect(200);
     let stored = |topic: &str| cli.ok(&["consume", topic, "--exit-at-end", "--json"]).replace(topic, "");
     assert_eq!([stored("imported"), stored("posted")], [stored("guids"), stored("guids")]);
 
     let twice =
         json!({"value": {"id": 1}, "valueSchema": {"id": order["id"]}, "headers": written[1]["headers"]});
-    assert!(site.write("guids", &twice.to_string()).expect(400).to_string().contains("__value_schema_id"));
+    assert!(
+        deployment.write("guids", &twice.to_string()).expect(400).to_string().contains("__value_schema_id")
+    );
 }
 
-fn records_that_cannot_be_decoded_come_as_they_are_stored(site: &Site, order: &Value) {
-    site.create("damaged");
+fn records_that_cannot_be_decoded_come_as_they_are_stored(deployment: &Deployment, order: &Value) {
+    deployment.create("damaged");
     let values = [framed(&json!(999), b"x"), framed(order, &[0xff]), vec![0; 8], framed(order, &[2, 0])];
-    site.write("damaged", &json!(values.each_ref().map(|value| binary(value))).to_string()).expect(200);
-    let mut read = events(&site.read("damaged", "decode=true"));
+    deployment.write("damaged", &json!(values.each_ref().map(|value| binary(value))).to_string()).expect(200);
+    let mut read = events(&deployment.read("damaged", "decode=true"));
     let reasons: Vec<_> =
         read.iter_mut().map(|event| event.as_object_mut().expect("an object").remove("valueError")).collect();
     assert!(
         matches!(&reasons[..], [Some(why), Some(_), None, None] if why.to_string().contains("999")),
         "{reasons:?}"
     );
-    assert_eq!(read[..3], events(&site.read("damaged", ""))[..3]);
+    assert_eq!(read[..3], events(&deployment.read("damaged", ""))[..3]);
     assert_eq!(read[3]["value"], json!({"id": 1, "note": null}));
-    site.assert_copy_is_equal("damaged");
+    deployment.assert_copy_is_equal("damaged");
 }
 
-fn a_batch_with_a_wrong_event_writes_nothing(site: &Site, order: &Value) {
-    site.create("strict");
+fn a_batch_with_a_wrong_event_writes_nothing(deployment: &Deployment, order: &Value) {
+    deployment.create("strict");
     let id = &order["id"];
     let guid = &order["guid"];
     for (event, status, says) in [
@@ -229,29 +231,29 @@ fn a_batch_with_a_wrong_event_writes_nothing(site: &Site, order: &Value) {
         ),
     ] {
         let batch = json!([{"value": {"id": 1}, "valueSchema": {"id": id}}, event]);
-        let problem = site.write("strict", &batch.to_string()).expect(status).to_string();
+        let problem = deployment.write("strict", &batch.to_string()).expect(status).to_string();
         assert!(problem.contains("event 1: ") && problem.contains(says), "{event}: {problem}");
     }
-    assert_eq!(site.read("strict", "").expect(200)["highWatermark"], 0);
+    assert_eq!(deployment.read("strict", "").expect(200)["highWatermark"], 0);
 }
 
-fn answers_and_requests_stay_small_when_records_grow(site: &Site) {
+fn responses_and_requests_stay_small_when_records_grow(deployment: &Deployment) {
     let record =
         |name: &str, fields: &[Value]| json!({"type": "record", "name": name, "fields": fields}).to_string();
     // One byte becomes 50 kB of JSON.
     let field = |number: u32| json!({"name": format!("{}{number}", "x".repeat(1000)), "type": "null"});
     let fields: Vec<Value> = (0..50).map(field).chain([json!({"name": "n", "type": "int"})]).collect();
-    let wide = &site.register("wide-value", "AVRO", &record("Wide", &fields))["id"];
-    site.create("wide");
-    site.write("wide", &json!(vec![binary(&framed(wide, &[2])); 100]).to_string()).expect(200);
-    let poll = site.join("wide");
+    let wide = &deployment.register("wide-value", "AVRO", &record("Wide", &fields))["id"];
+    deployment.create("wide");
+    deployment.write("wide", &json!(vec![binary(&framed(wide, &[2])); 100]).to_string()).expect(200);
+    let poll = deployment.join("wide");
     for is_group in [false, true] {
         let mut offsets = Vec::new();
         let mut next = json!(0);
         while offsets.len() < 100 {
             let response = match is_group {
-                true => site.get(&format!("{poll}?decode=true&wait_ms=30000")),
-                false => site.read("wide", &format!("decode=true&offset={next}")),
+                true => deployment.get(&format!("{poll}?decode=true&wait_ms=30000")),
+                false => deployment.read("wide", &format!("decode=true&offset={next}")),
             };
             assert!(response.body.len() < 3 << 20, "{} bytes", response.body.len());
             let read = events(&response);
@@ -262,30 +264,38 @@ fn answers_and_requests_stay_small_when_records_grow(site: &Site) {
         assert_eq!(offsets, (0..100).collect::<Vec<_>>());
     }
 
-    site.register(
+    deployment.register(
         "filled",
         "AVRO",
         &record("Filled", &[json!({"name": "a", "type": "string", "default": "x".repeat(50_000)})]),
     );
     let batch = vec![json!({"value": {}, "valueSchema": {"subject": "filled"}}); 100];
-    assert_eq!(site.write("wide", &json!(batch).to_string()).expect(413)["type"], "/docs#body-too-large");
+    assert_eq!(
+        deployment.write("wide", &json!(batch).to_string()).expect(413)["type"],
+        "/docs#body-too-large"
+    );
 }
 
 #[test]
 fn a_poll_that_cannot_look_up_a_schema_skips_no_record() {
-    let mut site = Site::start();
-    let id = &site.register("orders-value", "AVRO", ORDER)["id"];
-    site.create("orders");
+    let mut deployment = Deployment::start();
+    let id = &deployment.register("orders-value", "AVRO", ORDER)["id"];
+    deployment.create("orders");
     let batch = json!([{"value": "plain"}, binary(&framed(id, &[2, 0]))]);
-    site.write("orders", &batch.to_string()).expect(200);
-    let poll = site.join("orders");
+    deployment.write("orders", &batch.to_string()).expect(200);
+    let poll = deployment.join("orders");
     // The consumer fetches both records.
-    wait_for("the first record", || !events(&site.get(&format!("{poll}?max=1&wait_ms=1000"))).is_empty());
-    site.node.kill();
-    let problem = site.get(&format!("{poll}?decode=true&wait_ms=30000")).expect(503);
+    wait_for("the first record", || {
+        !events(&deployment.get(&format!("{poll}?max=1&wait_ms=1000"))).is_empty()
+    });
+    deployment.node.kill();
+    let problem = deployment.get(&format!("{poll}?decode=true&wait_ms=30000")).expect(503);
     assert_eq!(problem["type"], "/docs#schemas-unavailable", "{problem}");
-    site.node.start_again();
+    deployment.node.start_again();
     wait_for("the second record", || {
-        site.get(&format!("{poll}?decode=true&wait_ms=1000")).body.contains(r#""value":{"id":1,"note":null}"#)
+        deployment
+            .get(&format!("{poll}?decode=true&wait_ms=1000"))
+            .body
+            .contains(r#""value":{"id":1,"note":null}"#)
     });
 }

@@ -1,7 +1,7 @@
 //! Work queues over HTTP: receipts, outcomes, delays, schemas, limits and permissions.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
-use crate::common::http::{self, Answer};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
+use crate::common::http::{self, Response};
 use crate::common::{Dev, assert_says, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -35,26 +35,26 @@ impl Worker {
         Worker { address, login: None }
     }
 
-    fn logged_in(cluster: &Secured, user: &str, password: &str) -> Worker {
+    fn logged_in(cluster: &SecuredNode, user: &str, password: &str) -> Worker {
         let login = format!("authorization: Basic {}", BASE64.encode(format!("{user}:{password}")));
         Worker { login: Some(login), ..Worker::at(cluster.http()) }
     }
 
-    fn send(&self, method: &str, path: &str, body: &str) -> Answer {
+    fn send(&self, method: &str, path: &str, body: &str) -> Response {
         let headers: Vec<_> =
             self.login.as_deref().into_iter().chain(["content-type: application/json"]).collect();
         http::request(&self.address, method, path, &headers, body)
     }
 
-    fn get(&self, path: &str) -> Answer {
+    fn get(&self, path: &str) -> Response {
         self.send("GET", path, "")
     }
 
-    fn post(&self, path: &str, body: Value) -> Answer {
+    fn post(&self, path: &str, body: Value) -> Response {
         self.send("POST", path, &body.to_string())
     }
 
-    fn receive(&self, query: &str) -> Answer {
+    fn receive(&self, query: &str) -> Response {
         self.send("POST", &format!("{QUEUE}/receive?{query}"), "")
     }
 
@@ -68,11 +68,11 @@ impl Worker {
         taken
     }
 
-    fn acknowledge(&self, acknowledgements: Value) -> Answer {
+    fn acknowledge(&self, acknowledgements: Value) -> Response {
         self.post(&format!("{QUEUE}/acknowledge"), json!({ "acknowledgements": acknowledgements }))
     }
 
-    fn accept(&self, job: &Value) -> Answer {
+    fn accept(&self, job: &Value) -> Response {
         self.acknowledge(json!([{ "receipt": job["receipt"] }]))
     }
 
@@ -82,19 +82,19 @@ impl Worker {
 }
 
 #[track_caller]
-fn events(response: Answer) -> Vec<Value> {
+fn events(response: Response) -> Vec<Value> {
     response.expect(200)["events"].as_array().expect("events").clone()
 }
 
 #[track_caller]
-fn refused(response: Answer, status: u16, kind: &str, says: &str) -> Value {
+fn refused(response: Response, status: u16, kind: &str, says: &str) -> Value {
     assert_says(&response.body, &[says]);
     let problem = response.expect(status);
     assert_eq!(problem["type"], format!("/docs#{kind}"), "{problem}");
     problem
 }
 
-fn now_ms() -> u64 {
+fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis() as u64
 }
 
@@ -231,9 +231,9 @@ fn a_delayed_record_waits_and_a_wrong_time_fails_only_its_own_request() {
     let (_dev, worker) = start(1, &["--max-delay=2h"]);
     let at = |time: &dyn ToString| json!({ "value": 0, "headers": { "deliver-at": time.to_string() } });
     for (event, says) in [
-        (at(&(now_ms() / 1000)), "seconds"),
+        (at(&(wall_ms() / 1000)), "seconds"),
         (at(&"2030-01-01T00:00:00Z"), "date"),
-        (at(&(now_ms() + 3 * HOUR_MS)), "delivery.delay.max.ms"),
+        (at(&(wall_ms() + 3 * HOUR_MS)), "delivery.delay.max.ms"),
     ] {
         refused(worker.post(RECORDS, event.clone()), 400, "invalid-delivery-time", says);
         refused(
@@ -243,17 +243,17 @@ fn a_delayed_record_waits_and_a_wrong_time_fails_only_its_own_request() {
             says,
         );
     }
-    let later = at(&(now_ms() + HOUR_MS));
+    let later = at(&(wall_ms() + HOUR_MS));
     let requests = [(at(&"x"), 400), (json!([at(&"x")]), 400), (json!([later]), 200), (later, 200)];
     std::thread::scope(|scope| {
         for (body, status) in &requests {
             scope.spawn(|| (0..25).for_each(|_| drop(worker.post(RECORDS, body.clone()).expect(*status))));
         }
     });
-    let due_ms = now_ms() + 1500;
+    let due_ms = wall_ms() + 1500;
     let written = worker.post(RECORDS, at(&due_ms)).expect(200);
     assert_eq!(worker.take(1, "")[0]["offset"], written["offset"]);
-    assert!(now_ms() >= due_ms, "the record came early");
+    assert!(wall_ms() >= due_ms, "the record came early");
     worker.wait_for_figure("delayed", 50);
 }
 
@@ -304,7 +304,7 @@ fn records_that_exceed_the_memory_for_responses_are_delivered_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["queue", "create", "mail", "senders", "--partitions=1"]);
     let user = |name: &str, resources: &[&str]| {
         cluster.add_user(name, "x");
@@ -315,13 +315,13 @@ async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
     admin.post(RECORDS, json!({ "value": "x".repeat(100_000) })).expect(200);
     let bob = user("bob", &["--topic=mail", "--group=senders"]);
     let job = &bob.take(1, "")[0];
-    for (stranger, lacks) in
+    for (unauthorized, lacks) in
         [(user("t", &["--topic=mail"]), "group senders"), (user("g", &["--group=senders"]), "topic mail")]
     {
-        for response in [stranger.receive(""), stranger.accept(job), stranger.get(QUEUE)] {
+        for response in [unauthorized.receive(""), unauthorized.accept(job), unauthorized.get(QUEUE)] {
             refused(response, 403, "access-denied", lacks);
         }
-        assert_eq!(stranger.get("/v1/queues").expect(200), json!({ "total": 0, "queues": [] }));
+        assert_eq!(unauthorized.get("/v1/queues").expect(200), json!({ "total": 0, "queues": [] }));
     }
     Worker::at(cluster.http()).accept(job).expect(401);
     assert_eq!(bob.get("/v1/queues").expect(200)["queues"][0]["status"]["lag"], 1);

@@ -1,4 +1,4 @@
-//! The questions of an incident get the same response from the command line, over HTTP and in the metrics.
+//! During an incident, the command line, the HTTP API and the metrics report the same facts.
 
 use crate::common::{Dev, assert_says, http, wait_for};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn findings(dev: &Dev) -> String {
 }
 
 #[test]
-fn each_question_has_one_answer_in_all_views() {
+fn all_views_report_the_same_facts() {
     // With two nodes, the figures are sums over leaders.
     let dev = Dev::start(2);
     a_group_is_behind_passes_a_record_and_misses_others(&dev);

@@ -1,7 +1,7 @@
 //! The ingest pipeline with real processes: the page's examples as they are written, two gateways at once, dead letters,
 //! and PostgreSQL shared by gateways of which one is killed.
 
-use crate::common::{Dev, Gateway, Single, http, wait_for};
+use crate::common::{Dev, Gateway, SingleNode, http, wait_for};
 use crate::postgres;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ fn examples() -> Vec<(String, Value)> {
 }
 
 /// Runs `curl -s URL [-d BODY]` as a shell would read it, against the gateways of `dev`.
-fn run(command: &str, dev: &Dev) -> http::Answer {
+fn run(command: &str, dev: &Dev) -> http::Response {
     let mut words = Vec::new();
     let mut rest = command.strip_prefix("curl -s ").expect("every command is curl -s").trim();
     while !rest.is_empty() {
@@ -61,7 +61,7 @@ fn contains(found: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Answers a query. A gateway that is behind the archive refuses queries until it has caught up.
+/// Returns the result of a query. A gateway that is behind the archive refuses queries until it has caught up.
 fn query(address: &str, path: &str) -> Value {
     let mut response = http::get(address, path);
     wait_for("the store to be complete", || {
@@ -193,7 +193,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
 
 #[test]
 fn all_dead_letters_are_redriven_however_many_there_are() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     for topic in ["ingest.dlq", "ingest.events"] {
         single.cli.ok(&["topic", "create", topic, "--partitions", "1"]);
     }
@@ -323,7 +323,7 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     assert_eq!(letters["letters"][0]["records"], 1);
     assert_eq!(totals(&gateways[0].address)["count"], expected.len());
 
-    // Dropped tables are rebuilt with all events, and no gateway answers with partial totals meanwhile.
+    // Dropped tables are rebuilt with all events, and no gateway responds with partial totals meanwhile.
     runtime.block_on(server.run_in("events", "DROP SCHEMA strandline_ingest CASCADE"));
     for gateway in &gateways {
         wait_for("the past to be counted again", || {

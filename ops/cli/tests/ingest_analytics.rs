@@ -1,6 +1,6 @@
 //! The stream of processed events and aggregates over time, with real processes.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Dev, Gateway, http, wait_for};
 use crate::postgres;
 use base64::Engine;
@@ -204,9 +204,9 @@ fn a_reader_changes_between_gateways_of_one_postgresql_and_both_stores_give_the_
         "interval=day",
         "interval=week&groupBy=clientId&top=2&topBy=sum&compare=previous&startDate=2024-04-01",
     ] {
-        let response = |address: &str| http::get(address, &format!("/api/aggregations?{all}&{query}"));
-        let shared = answer(&addresses[1]).expect(200);
-        wait_for("the private store to agree", || answer(&addresses[2]).json() == shared);
+        let aggregations_at = |address: &str| http::get(address, &format!("/api/aggregations?{all}&{query}"));
+        let shared = aggregations_at(&addresses[1]).expect(200);
+        wait_for("the private store to agree", || aggregations_at(&addresses[2]).json() == shared);
     }
     let day = "/api/aggregations?timeZone=Europe/Berlin&startDate=2024-03-31&endDate=2024-03-31";
     assert_eq!(http::get(&addresses[0], day).expect(200)["aggregations"][0]["count"], 23);
@@ -220,7 +220,7 @@ fn a_reader_changes_between_gateways_of_one_postgresql_and_both_stores_give_the_
 
 #[test]
 fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let address = cluster.http();
     let login = |user: &str, password: &str| {
         format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))

@@ -1,6 +1,6 @@
 //! PostgreSQL databases that do not have the default settings.
 
-use crate::common::{Gateway, Single, http, wait_for};
+use crate::common::{Gateway, SingleNode, http, wait_for};
 use crate::postgres::Postgres;
 use tokio::runtime::{Builder, Runtime};
 
@@ -35,7 +35,7 @@ fn wait_for_sum(gateway: &Gateway, sum: u32) {
 fn new_and_existing_stores_get_a_primary_key_for_every_table() {
     let Some(server) = Postgres::start() else { return };
     let runtime = runtime();
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     node.cli.ok(&["topic", "create", "ingest.events"]);
     node.cli.produce_ok(&["ingest.events"], EVENTS);
     let open_as = |role: &str| {
@@ -58,7 +58,7 @@ fn latin1_is_refused_at_the_start_and_an_existing_store_lists_what_it_cannot_cou
     let Some(server) = Postgres::start() else { return };
     let runtime = runtime();
     runtime.block_on(server.run("CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0"));
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     let gateway = Gateway::start_with(&node.cli.bootstrap, &["--ingest-store", &server.url("latin")]);
     let status = || http::get(&gateway.address, "/get_status");
     wait_for("the check", || status().body.contains("the encoding LATIN1"));

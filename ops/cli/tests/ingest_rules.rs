@@ -1,6 +1,6 @@
 //! The rules of the cluster with real processes: changes, records of other programs, files, and a deleted topic.
 
-use crate::common::{Gateway, Single, assert_says, http, wait_for};
+use crate::common::{Gateway, SingleNode, assert_says, http, wait_for};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -65,7 +65,7 @@ fn wait_for_refusal(gateway: &Gateway, says: &str) {
 
 #[test]
 fn a_change_reaches_every_gateway_and_each_record_keeps_its_revision() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let cli = &node.cli;
     let [one, two] = [(); 2].map(|()| Gateway::start(&cli.bootstrap));
     let change =
@@ -152,7 +152,7 @@ fn a_change_reaches_every_gateway_and_each_record_keeps_its_revision() {
 
 #[test]
 fn a_file_is_imported_once_and_the_rules_outlast_their_topic() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let cli = &node.cli;
     let with_file = |client: &str| {
         let path = file(node.dir.path(), client, &format!("[ingest.rules]\ndefault_client = \"{client}\""));

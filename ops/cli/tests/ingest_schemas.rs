@@ -1,6 +1,6 @@
 //! The ingest pipeline with schemas of the registry, with real processes.
 
-use crate::common::{Gateway, Single, http, wait_for};
+use crate::common::{Gateway, SingleNode, http, wait_for};
 use serde_json::{Value, json};
 
 const RULES: &str = r#"
@@ -38,7 +38,7 @@ fn fates(gateway: &Gateway) -> serde_json::Map<String, Value> {
 
 #[test]
 fn events_are_checked_once_with_the_registrys_schema_and_keep_their_fate() {
-    let mut node = Single::start(&[]);
+    let mut node = SingleNode::start(&[]);
     let file = |name: &str, text: &str| {
         let path = node.dir.path().join(name);
         std::fs::write(&path, text).unwrap();
@@ -100,9 +100,9 @@ fn events_are_checked_once_with_the_registrys_schema_and_keep_their_fate() {
     register(3);
     assert_eq!(send(&gateway, canonical)["status"], "processed");
     assert_eq!(send(&gateway, &event("old-shop", 5, ""))["status"], "rejected", "its rule names version 1");
-    let answered = fates(&gateway);
-    assert_eq!(answered.values().filter(|status| *status == "rejected").count(), 4, "{answered:?}");
-    assert_eq!(answered.len(), 9, "{answered:?}");
+    let reported = fates(&gateway);
+    assert_eq!(reported.values().filter(|status| *status == "rejected").count(), 4, "{reported:?}");
+    assert_eq!(reported.len(), 9, "{reported:?}");
 
     node.stop();
     let problem =
@@ -110,5 +110,5 @@ fn events_are_checked_once_with_the_registrys_schema_and_keep_their_fate() {
     assert_eq!(problem["may_have_happened"], false, "{problem}");
     node.start_again();
     node.cli.ok(&["schema", "delete", "purchases"]);
-    assert_eq!(fates(&Gateway::start_with(&node.cli.bootstrap, &["--ingest-config", &rules])), answered);
+    assert_eq!(fates(&Gateway::start_with(&node.cli.bootstrap, &["--ingest-config", &rules])), reported);
 }

@@ -46,7 +46,7 @@ fn workbook(sheets: &[&str]) -> Vec<u8> {
     zip.finish().expect("memory").into_inner()
 }
 
-fn send(address: &str, path: &str, headers: &[&str], body: &[u8]) -> http::Answer {
+fn send(address: &str, path: &str, headers: &[&str], body: &[u8]) -> http::Response {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();
     let head = format!(
@@ -54,7 +54,7 @@ fn send(address: &str, path: &str, headers: &[&str], body: &[u8]) -> http::Answe
     );
     let mut stream = TcpStream::connect(address).expect("the gateway listens");
     stream.write_all(&[head.as_bytes(), body].concat()).expect("the gateway reads");
-    http::read_answer(&mut stream).expect("an answer")
+    http::read_response(&mut stream).expect("an answer")
 }
 
 /// Runs `strandline produce` with a file or a pipe as its input.

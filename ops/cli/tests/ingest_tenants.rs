@@ -1,7 +1,7 @@
 //! Two tenants with equal events in a cluster with logins: each has its own results through every route.
-//! `access/doors/ingest.rs` has the table of routes and rights.
+//! `access/protocols/ingest.rs` has the table of routes and permissions.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,12 +20,12 @@ struct User {
 }
 
 impl User {
-    fn admin(cluster: &Secured) -> User {
+    fn admin(cluster: &SecuredNode) -> User {
         User { is_operator: true, ..User::of(cluster.http(), "admin", ADMIN_PASSWORD) }
     }
 
     /// Adds a user who may read and write the events of its own tenant.
-    fn tenant(cluster: &Secured, name: &str) -> User {
+    fn tenant(cluster: &SecuredNode, name: &str) -> User {
         cluster.add_user(name, "x");
         cluster.admin(&["acl", "add", "--user", name, "--topic", "ingest.tenant", "--allow", "read,write"]);
         User::of(cluster.http(), name, "x")
@@ -37,7 +37,7 @@ impl User {
     }
 
     /// Sends a request, and checks that a tenant is told no position in the shared topics.
-    fn send(&self, method: &str, path: &str, headers: &[&str], body: &str) -> http::Answer {
+    fn send(&self, method: &str, path: &str, headers: &[&str], body: &str) -> http::Response {
         let response =
             http::request(&self.address, method, path, &[headers, &[self.login.as_str()]].concat(), body);
         for secret in
@@ -52,11 +52,11 @@ impl User {
         response
     }
 
-    fn get(&self, path: &str) -> http::Answer {
+    fn get(&self, path: &str) -> http::Response {
         self.send("GET", path, &[], "")
     }
 
-    fn post(&self, path: &str, body: &str) -> http::Answer {
+    fn post(&self, path: &str, body: &str) -> http::Response {
         self.send("POST", path, &[], body)
     }
 
@@ -96,7 +96,7 @@ fn text(value: &Value) -> &str {
 }
 
 /// Starts a cluster with an archive, whose webhooks may call a receiver that refuses every message.
-fn start() -> (Secured, String) {
+fn start() -> (SecuredNode, String) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let receiver = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
@@ -105,7 +105,7 @@ fn start() -> (Secured, String) {
             let _ = stream.write_all(b"HTTP/1.1 500 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
         }
     });
-    let cluster = Secured::start_with(|directory| {
+    let cluster = SecuredNode::start_with(|directory| {
         let path = directory.join("ingest.toml");
         let archive = directory.join("archive");
         std::fs::create_dir(&archive).expect("it is created");
@@ -255,7 +255,7 @@ fn webhooks(admin: &User, ann: &User, bob: &User) {
 }
 
 /// Adds the failed event of 7 to both sums.
-fn dead_letters(cluster: &Secured, ann: &User, bob: &User) {
+fn dead_letters(cluster: &SecuredNode, ann: &User, bob: &User) {
     let letters = |user: &User| list(&user.read("/api/dead-letters")["letters"]).to_vec();
     let [id] = &letters(bob).iter().map(|letter| text(&letter["id"]).to_owned()).collect::<Vec<_>>()[..]
     else {
@@ -281,7 +281,7 @@ fn dead_letters(cluster: &Secured, ann: &User, bob: &User) {
 }
 
 /// Adds 3 events of the sum 3,003 to bob.
-fn fields(cluster: &Secured, admin: &User, ann: &User, bob: &User) {
+fn fields(cluster: &SecuredNode, admin: &User, ann: &User, bob: &User) {
     let for_bob = |amount| {
         let mut event = event(amount);
         event["org"] = "bob".into();
@@ -368,7 +368,7 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
     wait_for("midnight to pass", || {
         std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() % 86_400 < 86_300)
     });
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let admin = User::admin(&cluster);
     let ann = User::tenant(&cluster, "ann");
     let bob = User::tenant(&cluster, "bob");

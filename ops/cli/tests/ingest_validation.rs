@@ -1,6 +1,6 @@
 //! Schemas in the rules, for events and for topics, and the resubmission of what they have rejected.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Dev, Gateway, assert_says, http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -236,8 +236,8 @@ fn many(cluster: &Cluster) {
 }
 
 #[test]
-fn a_rejected_record_belongs_to_its_senders_tenant_and_needs_the_right_to_its_topic() {
-    let cluster = Secured::start_with(|_| Vec::new());
+fn a_rejected_record_belongs_to_its_senders_tenant_and_needs_the_permission_to_its_topic() {
+    let cluster = SecuredNode::start_with(|_| Vec::new());
     let send = |user: &str, method: &str, path: &str, body: &str| {
         let password = if user == "admin" { ADMIN_PASSWORD } else { "x" };
         let login = format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")));
@@ -245,11 +245,11 @@ fn a_rejected_record_belongs_to_its_senders_tenant_and_needs_the_right_to_its_to
     };
     cluster.admin(&["topic", "create", "orders"]);
     let writes = [("orders", "write"), ("ingest.tenant", "write")];
-    for (user, rights) in
+    for (user, permissions) in
         [("till", &writes[..]), ("clerk", &[("ingest.tenant", "read,write")]), ("bob", &writes)]
     {
         cluster.add_user(user, "x");
-        for (topic, operations) in rights {
+        for (topic, operations) in permissions {
             cluster.admin(&["acl", "add", "--user", user, "--topic", topic, "--allow", operations]);
         }
     }

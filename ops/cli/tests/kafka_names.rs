@@ -1,6 +1,6 @@
 //! Kafka's names and values in a node's configuration, and messages that must say what the user has given.
 
-use crate::common::{BIN, Single, assert_says, wait_for};
+use crate::common::{BIN, SingleNode, assert_says, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -115,7 +115,7 @@ fn a_large_batch_needs_no_larger_journal() {
 
 #[test]
 fn a_mount_point_needs_no_repair_and_other_entries_are_named() {
-    let mut node = Single::start(&[]);
+    let mut node = SingleNode::start(&[]);
     node.stop();
     for name in ["lost+found", "stray"] {
         std::fs::create_dir_all(node.flags.dir.join("logs").join(name)).unwrap();
@@ -134,7 +134,7 @@ fn whoami_names_the_user_of_a_certificate_before_logins_are_required() {
         ["--tls-listeners=grpc", "--tls-optional-listeners=grpc", "--tls-client-auth=requested"]
             .map(String::from),
     );
-    let node = Single::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let node = SingleNode::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     let file = |name: &str| directory.path().join(name).display().to_string();
     node.cli.ok(&["cert", "client", "billing", "--dir", &file("")]);
     let ca = file("ca.pem");

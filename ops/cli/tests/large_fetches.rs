@@ -1,6 +1,6 @@
 //! Kafka responses whose batches go from the page cache of a real node to a real socket.
 
-use crate::common::{GUARD, Single, free_ports, wait_for};
+use crate::common::{GUARD, SingleNode, free_ports, wait_for};
 use kafka_protocol::messages::{FetchRequest, ProduceRequest};
 use kafka_protocol::protocol::Request;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ fn receive<Q: Request>(stream: &mut TcpStream) -> Q::Response {
     frame::decode::<Q>(VERSION, bytes.into()).unwrap().1
 }
 
-fn count_pipes(node: &Single) -> usize {
+fn count_pipes(node: &SingleNode) -> usize {
     let descriptors = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap();
     let targets = descriptors.flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
     targets.filter(|target| target.to_string_lossy().starts_with("pipe:")).count()
@@ -37,7 +37,7 @@ fn a_late_reader_gets_intact_batches_of_a_topic_that_was_deleted_meanwhile() {
     let kafka = format!("127.0.0.1:{}", free_ports(1));
     // Pages of a file system in memory are not pinned.
     let on_disk = tempfile::tempdir().unwrap();
-    let node = Single::start_in(on_disk, &["--listen-kafka", &kafka, "--tail-cache-bytes", "0"]);
+    let node = SingleNode::start_in(on_disk, &["--listen-kafka", &kafka, "--tail-cache-bytes", "0"]);
     node.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
     let mut stream = TcpStream::connect(&kafka).unwrap();

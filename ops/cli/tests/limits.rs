@@ -1,6 +1,6 @@
 //! Defaults that follow the limits of the process.
 
-use crate::common::{BIN, Single, assert_says, wait_for};
+use crate::common::{BIN, SingleNode, assert_says, wait_for};
 use serde_json::Value;
 use std::process::Command;
 
@@ -55,7 +55,7 @@ fn the_nodes_of_a_development_cluster_share_the_memory() {
 
 #[test]
 fn a_small_node_says_what_it_chose_and_takes_a_record_larger_than_its_budgets() {
-    let node = Single::start(&["--memory-limit-bytes", "128MiB"]);
+    let node = SingleNode::start(&["--memory-limit-bytes", "128MiB"]);
     wait_for("the line about the budgets", || {
         let log = std::fs::read_to_string(node.flags.dir.with_extension("log")).unwrap_or_default();
         log.contains("fitted to 128 MiB of memory (memory.limit.bytes): tail.cache.bytes=4MiB")

@@ -37,24 +37,24 @@ fn outcome(cli: &Cli, args: &[&str]) -> (Option<i32>, Value) {
 fn a_move_keeps_offsets_and_can_go_back() {
     let old = with_orders();
     let new = Dev::start(3);
-    let there = old.cli();
-    let here = new.cli();
+    let remote = old.cli();
+    let local = new.cli();
     let from = kafka(&old);
-    there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
-    here.refuses(&["migrate", "status"], "", 3, &["no link", "migrate start"]);
-    let check = here.json(&["migrate", "check", "--from", &from]);
+    remote.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
+    local.refuses(&["migrate", "status"], "", 3, &["no link", "migrate start"]);
+    let check = local.json(&["migrate", "check", "--from", &from]);
     assert_eq!((&check["passes"], &check["topics"][0]["records"]), (&json!(true), &json!(100)), "{check}");
     assert_eq!(check["nodes"].as_array().map(Vec::len), Some(3));
 
-    let started = here.json(&["migrate", "start", "--from", &from]);
+    let started = local.json(&["migrate", "start", "--from", &from]);
     assert_eq!(started["topics"][0]["partitions"][0]["safe_offset"], 100, "{started}");
-    here.refuses(&["produce", "orders"], "refused\n", 6, &["read-only copy"]);
-    here.refuses(&["migrate", "finish"], "", 6, &["is copying"]);
-    here.refuses(&["migrate", "cutover", "other"], "", 3, &["has no topic other"]);
-    let verified = here.json(&["migrate", "verify", "--all"]);
+    local.refuses(&["produce", "orders"], "refused\n", 6, &["read-only copy"]);
+    local.refuses(&["migrate", "finish"], "", 6, &["is copying"]);
+    local.refuses(&["migrate", "cutover", "other"], "", 3, &["has no topic other"]);
+    let verified = local.json(&["migrate", "verify", "--all"]);
     assert_eq!((&verified["records"], &verified["difference"]), (&json!(100), &Value::Null));
-    assert_eq!(here.ok(&["consume", "orders", "--group", "billing", "--max-messages", "1"]), "60\n");
-    assert_eq!(here.json(&["migrate", "group", "billing"])["runs"], "here");
+    assert_eq!(local.ok(&["consume", "orders", "--group", "billing", "--max-messages", "1"]), "60\n");
+    assert_eq!(local.json(&["migrate", "group", "billing"])["runs"], "here");
 
     let link = &http::get(&new.http(2), "/v1/links?topic=orders").expect(200)["links"][0];
     assert_eq!(
@@ -66,59 +66,64 @@ fn a_move_keeps_offsets_and_can_go_back() {
     let metrics: String = (1..=3).map(|node| http::get(&new.http(node), "/metrics").body).collect();
     assert_says(&metrics, &["strandline_link_partitions{link=\"kafka\",state=\"copying\"} 1\n"]);
 
-    assert_eq!(here.json(&["migrate", "cutover", "--quiet", "200ms"])["state"], "open");
-    here.produce_ok(&["orders"], &lines(100..150));
-    assert_eq!(here.json(&["migrate", "back"])["topics"], json!(["orders"]));
-    there.produce_ok(&["orders"], &lines(150..160));
-    assert_eq!(here.json(&["migrate", "status", "--wait"])["records_behind"], 0);
-    assert_eq!((here.read("orders"), there.read("orders")), (lines(0..160), lines(0..160)));
+    assert_eq!(local.json(&["migrate", "cutover", "--quiet", "200ms"])["state"], "open");
+    local.produce_ok(&["orders"], &lines(100..150));
+    assert_eq!(local.json(&["migrate", "back"])["topics"], json!(["orders"]));
+    remote.produce_ok(&["orders"], &lines(150..160));
+    assert_eq!(local.json(&["migrate", "status", "--wait"])["records_behind"], 0);
+    assert_eq!((local.read("orders"), remote.read("orders")), (lines(0..160), lines(0..160)));
 
-    here.ok(&["migrate", "cutover"]);
-    here.ok(&["migrate", "finish"]);
+    local.ok(&["migrate", "cutover"]);
+    local.ok(&["migrate", "finish"]);
     wait_for("the link to end", || {
         http::get(&new.http(1), "/v1/links").expect(200) == json!({ "links": [] })
     });
-    here.produce_ok(&["orders"], "ordinary\n");
+    local.produce_ok(&["orders"], "ordinary\n");
 }
 
 #[test]
-fn check_names_obstacles_and_a_cluster_that_does_not_answer() {
+fn check_names_obstacles_and_a_cluster_that_does_not_respond() {
     let old = with_orders();
     let new = with_orders();
-    let here = new.cli();
+    let local = new.cli();
     let from = kafka(&old);
-    let (code, check) = outcome(&here, &["migrate", "check", "--from", &from]);
+    let (code, check) = outcome(&local, &["migrate", "check", "--from", &from]);
     assert_eq!((code, &check["findings"][0]["kind"]), (Some(8), &json!("name-exists")), "{check}");
-    here.ok(&["migrate", "check", "--from", &from, "--exclude-topic", "ord*"]);
-    here.refuses(&["migrate", "start", "--from", &from], "", 8, &["'orders' is not copied"]);
-    here.refuses(&["migrate", "verify"], "", 1, &["'orders' is not copied"]);
-    assert_eq!(here.json(&["migrate", "finish", "--force"])["lacks"][0]["topic"], "orders");
+    local.ok(&["migrate", "check", "--from", &from, "--exclude-topic", "ord*"]);
+    local.refuses(&["migrate", "start", "--from", &from], "", 8, &["'orders' is not copied"]);
+    local.refuses(&["migrate", "verify"], "", 1, &["'orders' is not copied"]);
+    assert_eq!(local.json(&["migrate", "finish", "--force"])["lacks"][0]["topic"], "orders");
     drop(old);
-    here.refuses(&["migrate", "check", "--from", &from], "", 4, &["cannot ask the old cluster"]);
-    here.refuses(&["migrate", "start", "--from", &from], "", 6, &[]);
-    here.refuses(&["migrate", "check", "--from", &from, "--from-config", "missing"], "", 2, &["cannot read"]);
+    local.refuses(&["migrate", "check", "--from", &from], "", 4, &["cannot ask the old cluster"]);
+    local.refuses(&["migrate", "start", "--from", &from], "", 6, &[]);
+    local.refuses(
+        &["migrate", "check", "--from", &from, "--from-config", "missing"],
+        "",
+        2,
+        &["cannot read"],
+    );
 }
 
 #[test]
 fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
     let old = with_orders();
     let new = Dev::start(1);
-    let there = old.cli();
-    let here = new.cli();
-    here.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
-    here.refuses(&["mirror", "finish", "--force"], "", 6, &["a migration from Kafka"]);
-    here.ok(&["migrate", "pause"]);
-    here.refuses_in_time(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
-    there.ok(&["topic", "delete", "orders"]);
-    there.produce_ok(&["orders", "--partition", "0"], "anew\n");
-    assert_eq!(here.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);
-    wait_for("the topic to stop", || outcome(&here, &["migrate", "status"]).0 == Some(8));
-    assert_eq!(here.read("orders"), lines(0..100));
-    here.refuses(&["migrate", "status"], "", 8, &["strandline migrate start --again orders"]);
-    here.ok(&["migrate", "start", "--again", "orders"]);
-    assert_eq!(here.read("orders"), "anew\n");
+    let remote = old.cli();
+    let local = new.cli();
+    local.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
+    local.refuses(&["mirror", "finish", "--force"], "", 6, &["a migration from Kafka"]);
+    local.ok(&["migrate", "pause"]);
+    local.refuses_in_time(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
+    remote.ok(&["topic", "delete", "orders"]);
+    remote.produce_ok(&["orders", "--partition", "0"], "anew\n");
+    assert_eq!(local.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);
+    wait_for("the topic to stop", || outcome(&local, &["migrate", "status"]).0 == Some(8));
+    assert_eq!(local.read("orders"), lines(0..100));
+    local.refuses(&["migrate", "status"], "", 8, &["strandline migrate start --again orders"]);
+    local.ok(&["migrate", "start", "--again", "orders"]);
+    assert_eq!(local.read("orders"), "anew\n");
 
-    let mut watch = here.command(&["migrate", "status", "--watch", "--json"]);
+    let mut watch = local.command(&["migrate", "status", "--watch", "--json"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("it starts");
     let mut printed = BufReader::new(watch.stdout.take().expect("piped")).lines();
     for line in printed.by_ref().take(2) {
@@ -132,82 +137,82 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
 fn a_group_that_moves_while_the_link_is_paused_keeps_its_offsets() {
     let old = with_orders();
     let new = Dev::start(1);
-    let there = old.cli();
-    let here = new.cli();
-    here.ok(&["migrate", "start", "--from", &kafka(&old)]);
-    here.ok(&["migrate", "pause"]);
-    there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
+    let remote = old.cli();
+    let local = new.cli();
+    local.ok(&["migrate", "start", "--from", &kafka(&old)]);
+    local.ok(&["migrate", "pause"]);
+    remote.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
     let consume = ["consume", "orders", "--group", "billing", "--from", "earliest", "--max-messages", "1"];
-    assert_eq!(here.ok(&consume), "60\n");
+    assert_eq!(local.ok(&consume), "60\n");
 }
 
 #[test]
 fn a_move_obeys_its_start_time_filter_rate_and_pause_and_verify_finds_a_difference() {
     let old = with_orders();
     let new = Dev::start(1);
-    let there = old.cli();
-    let here = new.cli();
+    let remote = old.cli();
+    let local = new.cli();
     let from = kafka(&old);
     // Timestamps have whole milliseconds.
     std::thread::sleep(Duration::from_millis(5));
     let since = jiff::Timestamp::now().to_string();
-    there.produce_ok(&["orders"], &lines(100..110));
+    remote.produce_ok(&["orders"], &lines(100..110));
     let start = ["migrate", "start", "--from", &from, "--since", &since, "--rate", "1MB", "--no-wait"];
-    let started = here.json(&[&start[..], &["--topic", "orders"]].concat());
+    let started = local.json(&[&start[..], &["--topic", "orders"]].concat());
     assert!(started["topics"] != json!([]) || started["behind_ms"].is_null(), "{started}");
-    let status = here.json(&["migrate", "status", "--wait"]);
+    let status = local.json(&["migrate", "status", "--wait"]);
     assert_eq!(status["topics"][0]["partitions"][0]["safe_offset"], 110, "{status}");
-    assert_eq!(here.read("orders"), lines(100..110));
+    assert_eq!(local.read("orders"), lines(100..110));
 
-    assert_eq!(here.json(&["migrate", "finish", "--force", "--dry-run"])["records_behind"], 0);
-    assert_says(&here.ok(&["migrate", "skip", "orders:0", "110", "--dry-run"]), &["has not stopped"]);
-    let again = here.json(&["migrate", "start", "--again", "orders", "--dry-run"]);
+    assert_eq!(local.json(&["migrate", "finish", "--force", "--dry-run"])["records_behind"], 0);
+    assert_says(&local.ok(&["migrate", "skip", "orders:0", "110", "--dry-run"]), &["has not stopped"]);
+    let again = local.json(&["migrate", "start", "--again", "orders", "--dry-run"]);
     assert!(again["deleted_records"].as_i64() >= Some(10), "{again}");
 
     // A skip spares a batch that can be read.
-    here.refuses(&["migrate", "skip", "orders:1", "0"], "", 3, &["has no partition 1"]);
-    assert_eq!(here.json(&["migrate", "skip", "orders:0", "110"])["skipped_offset"], 110);
-    there.produce_ok(&["orders"], &lines(110..120));
-    here.ok(&["migrate", "status", "--wait"]);
-    assert_eq!(here.read("orders"), lines(100..120));
+    local.refuses(&["migrate", "skip", "orders:1", "0"], "", 3, &["has no partition 1"]);
+    assert_eq!(local.json(&["migrate", "skip", "orders:0", "110"])["skipped_offset"], 110);
+    remote.produce_ok(&["orders"], &lines(110..120));
+    local.ok(&["migrate", "status", "--wait"]);
+    assert_eq!(local.read("orders"), lines(100..120));
 
     // A paused link lists no topics, so it cannot know what a new filter selects.
-    here.ok(&["migrate", "pause"]);
-    there.ok(&["topic", "create", "bulk", "--partitions", "1"]);
+    local.ok(&["migrate", "pause"]);
+    remote.ok(&["topic", "create", "bulk", "--partitions", "1"]);
     let bulk: String = (0..3000).map(|number| format!("{number:02000}\n")).collect();
-    there.produce_ok(&["bulk"], &bulk);
-    let widened = here.json(&[&start[..7], &["100kB", "--no-wait"]].concat());
+    remote.produce_ok(&["bulk"], &bulk);
+    let widened = local.json(&[&start[..7], &["100kB", "--no-wait"]].concat());
     assert_eq!((&widened["listing"], &widened["behind_ms"]), (&json!(true), &Value::Null), "{widened}");
-    here.refuses(&["migrate", "cutover"], "", 6, &["has not listed"]);
-    here.ok(&["migrate", "resume"]);
-    here.refuses(&["migrate", "status", "--wait=3s"], "", 4, &["has not caught up"]);
-    assert_eq!(here.json(&["migrate", "resume", "--rate", "0"])["bytes_per_second"], Value::Null);
-    here.ok(&["migrate", "status", "--wait"]);
-    assert!(here.read("bulk") == bulk);
+    local.refuses(&["migrate", "cutover"], "", 6, &["has not listed"]);
+    local.ok(&["migrate", "resume"]);
+    local.refuses(&["migrate", "status", "--wait=3s"], "", 4, &["has not caught up"]);
+    assert_eq!(local.json(&["migrate", "resume", "--rate", "0"])["bytes_per_second"], Value::Null);
+    local.ok(&["migrate", "status", "--wait"]);
+    assert!(local.read("bulk") == bulk);
 
-    here.ok(&["migrate", "pause"]);
-    there.ok(&["topic", "delete", "orders"]);
-    there.ok(&["topic", "create", "orders", "--partitions", "1"]);
-    there.produce_ok(&["orders"], &lines(1000..1120));
-    here.refuses(&["migrate", "verify", "orders"], "", 1, &["orders-0 differs at offset 100"]);
+    local.ok(&["migrate", "pause"]);
+    remote.ok(&["topic", "delete", "orders"]);
+    remote.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    remote.produce_ok(&["orders"], &lines(1000..1120));
+    local.refuses(&["migrate", "verify", "orders"], "", 1, &["orders-0 differs at offset 100"]);
 }
 
 #[test]
 fn strays_stop_the_way_back_and_can_be_added() {
     let old = with_orders();
     let new = Dev::start(1);
-    let there = old.cli();
-    let here = new.cli();
-    here.ok(&["migrate", "start", "--from", &kafka(&old)]);
-    here.ok(&["migrate", "cutover", "--quiet", "200ms"]);
-    assert_eq!(here.ok(&["migrate", "strays"]), "");
-    there.produce_ok(&["orders"], "forgotten\n");
-    here.produce_ok(&["orders"], "100\n");
-    wait_for("the partition to stop", || outcome(&here, &["migrate", "status"]).0 == Some(8));
-    assert_eq!(here.ok(&["migrate", "strays", "--format", "%v"]), "forgotten\n");
-    assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 1);
-    assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 0);
-    assert_eq!(here.read("orders"), lines(0..101) + "forgotten\n");
+    let remote = old.cli();
+    let local = new.cli();
+    local.ok(&["migrate", "start", "--from", &kafka(&old)]);
+    local.ok(&["migrate", "cutover", "--quiet", "200ms"]);
+    assert_eq!(local.ok(&["migrate", "strays"]), "");
+    remote.produce_ok(&["orders"], "forgotten\n");
+    local.produce_ok(&["orders"], "100\n");
+    wait_for("the partition to stop", || outcome(&local, &["migrate", "status"]).0 == Some(8));
+    assert_eq!(local.ok(&["migrate", "strays", "--format", "%v"]), "forgotten\n");
+    assert_eq!(local.json(&["migrate", "strays", "--add"])["added"], 1);
+    assert_eq!(local.json(&["migrate", "strays", "--add"])["added"], 0);
+    assert_eq!(local.read("orders"), lines(0..101) + "forgotten\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -349,7 +354,7 @@ fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
 }
 
 #[test]
-fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_lifted() {
+fn check_names_missing_permissions_and_rules_and_a_fence_that_locks_the_link_out_is_lifted() {
     let old = Dev::start_with(1, &["--secure", "--", "--allow-everyone-if-no-acl-found", "true"]);
     let new = Dev::start_with(1, &["--secure"]);
     let run = |dev: &Dev, line: &str, code: i32| {
@@ -388,39 +393,39 @@ fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_l
 fn a_switch_takes_along_a_topic_that_is_created_while_it_runs() {
     let east = with_orders();
     let west = Dev::start(1);
-    let there = east.cli();
-    let here = west.cli();
+    let remote = east.cli();
+    let local = west.cli();
     let from = east.bootstrap();
     for _ in 0..4 {
-        there.produce_ok(&["orders"], &lines(0..10_000));
+        remote.produce_ok(&["orders"], &lines(0..10_000));
     }
     // The switch waits for this slow copy.
-    here.ok(&["mirror", "start", "--from", &from, "--rate", "1kB", "--no-wait"]);
+    local.ok(&["mirror", "start", "--from", &from, "--rate", "1kB", "--no-wait"]);
     let switched = std::thread::scope(|scope| {
-        let switch = scope.spawn(|| here.json(&["mirror", "switch", "--from", &from]));
+        let switch = scope.spawn(|| local.json(&["mirror", "switch", "--from", &from]));
         std::thread::sleep(Duration::from_secs(2));
-        there.produce_ok(&["late"], "first\n");
-        here.ok(&["mirror", "resume", "--rate", "100MB"]);
+        remote.produce_ok(&["late"], "first\n");
+        local.ok(&["mirror", "resume", "--rate", "100MB"]);
         switch.join().expect("the switch succeeds")
     });
     assert_eq!(switched["topics"], json!(["late", "orders"]));
-    assert_eq!(here.read("late"), "first\n");
-    there.refuses(&["produce", "late"], "refused\n", 6, &["read-only copy"]);
+    assert_eq!(local.read("late"), "first\n");
+    remote.refuses(&["produce", "late"], "refused\n", 6, &["read-only copy"]);
 }
 
 #[test]
 fn a_taken_name_stops_a_switch_until_it_is_excluded() {
     let east = with_orders();
     let west = Dev::start(1);
-    let there = east.cli();
-    let here = west.cli();
+    let remote = east.cli();
+    let local = west.cli();
     let from = east.bootstrap();
-    there.produce_ok(&["local"], "east\n");
-    here.produce_ok(&["local"], "west\n");
-    here.ok(&["mirror", "start", "--from", &from, "--no-wait"]);
-    here.refuses(&["mirror", "switch", "--from", &from], "", 6, &["'local'", "exclude the name"]);
-    here.ok(&["mirror", "start", "--from", &from, "--exclude-topic", "local"]);
-    assert_eq!(here.json(&["mirror", "switch", "--from", &from])["topics"], json!(["orders"]));
-    there.ok(&["mirror", "verify", "--all"]);
-    assert_eq!([there.read("local"), here.read("local")], ["east\n", "west\n"]);
+    remote.produce_ok(&["local"], "east\n");
+    local.produce_ok(&["local"], "west\n");
+    local.ok(&["mirror", "start", "--from", &from, "--no-wait"]);
+    local.refuses(&["mirror", "switch", "--from", &from], "", 6, &["'local'", "exclude the name"]);
+    local.ok(&["mirror", "start", "--from", &from, "--exclude-topic", "local"]);
+    assert_eq!(local.json(&["mirror", "switch", "--from", &from])["topics"], json!(["orders"]));
+    remote.ok(&["mirror", "verify", "--all"]);
+    assert_eq!([remote.read("local"), local.read("local")], ["east\n", "west\n"]);
 }

@@ -2,7 +2,7 @@
 //! doctor's check of advertised addresses.
 
 use crate::common::http::{get, post, request, try_request};
-use crate::common::{Cli, Gateway, Node, NodeFlags, Single, free_ports, signal, wait_for};
+use crate::common::{Cli, Gateway, Node, NodeFlags, SingleNode, free_ports, signal, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -128,7 +128,7 @@ fn each_listener_has_its_own_certificate_and_logins() {
     flags.extend(["--listener-security-protocol-map", "GUARDED:SASL_PLAINTEXT,FIRST:SSL,SECOND:SSL"]);
     flags.extend(["--super-user-password-file", password.to_str().unwrap()]);
     flags.extend(common.iter().map(String::as_str));
-    let single = Single::start(&flags);
+    let single = SingleNode::start(&flags);
 
     let trusts = |listener: &str, ca: &str| {
         let cli = Cli { bootstrap: listener.to_owned() };
@@ -165,7 +165,7 @@ fn an_anonymous_http_listener_does_not_open_the_others() {
 #[test]
 fn the_doctor_finds_addresses_that_lead_elsewhere_and_leaves_other_networks_alone() {
     let stranger_kafka = address();
-    let _stranger = Single::start(&["--listen-kafka", &stranger_kafka]);
+    let _stranger = SingleNode::start(&["--listen-kafka", &stranger_kafka]);
     let dir = crate::common::tempdir().unwrap();
     let kafka = [0; 3].map(|_| address());
     let closed = [0; 3].map(|_| address());
@@ -193,7 +193,7 @@ fn the_doctor_finds_addresses_that_lead_elsewhere_and_leaves_other_networks_alon
 
 #[test]
 fn the_doctor_finds_that_its_own_listener_is_not_reachable() {
-    let single = Single::start(&["--advertise-grpc", &address()]);
+    let single = SingleNode::start(&["--advertise-grpc", &address()]);
     let (findings, _) = diagnose(&single.cli);
     assert!(findings.len() == 1 && findings[0].contains("Set advertise.grpc on node 1"), "{findings:?}");
     // It may look the same through a tunnel to a cluster that serves all its clients.
@@ -205,7 +205,7 @@ fn the_doctor_finds_that_its_own_listener_is_not_reachable() {
 #[test]
 fn the_doctor_accepts_an_http_port_that_is_not_published() {
     let unpublished = address();
-    let single = Single::start(&["--listen-http", &address(), "--advertise-http", &unpublished]);
+    let single = SingleNode::start(&["--listen-http", &address(), "--advertise-http", &unpublished]);
     let (findings, unchecked) = diagnose(&single.cli);
     assert!(findings.is_empty(), "{findings:?}");
     assert!(unchecked.contains(&format!("listener HTTP of node 1: {unpublished}")), "{unchecked}");

@@ -119,7 +119,7 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
 }
 
 #[test]
-fn an_address_that_does_not_answer_is_named_with_a_hint() {
+fn an_address_that_does_not_respond_is_named_with_a_hint() {
     let port = common::free_ports(1);
     let nobody = format!("127.0.0.1:{port}");
     let cli = common::Cli { bootstrap: nobody.clone() };

@@ -214,7 +214,7 @@ fn series_are_bounded_and_the_rest_is_counted() {
     for topic in ["a", "b", "c", "d"] {
         dev.ok(&["topic", "create", topic, "--partitions", "2"]);
     }
-    // A new topic reaches the node's partitions a moment after its creation was answered.
+    // A new topic reaches the node's partitions a moment after the response to its creation.
     let mut scrape = Scrape::of(&dev.http(1));
     wait_for("all partitions to be on the node", || {
         scrape = Scrape::of(&dev.http(1));

@@ -1,6 +1,6 @@
 //! Addresses and certificates as people give them, and clients at the wrong port.
 
-use crate::common::{BIN, Cli, GUARD, Node, NodeFlags, Single, assert_says, free_ports, http, wait_for};
+use crate::common::{BIN, Cli, GUARD, Node, NodeFlags, SingleNode, assert_says, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use std::process::Command;
 
 #[test]
 fn bootstrap_addresses_may_have_schemes_slashes_quotes_and_blanks() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let at = |form: &str| Cli { bootstrap: form.replace("ADDRESS", &node.cli.bootstrap) };
     for form in
         ["http://ADDRESS/", "dns:///ADDRESS", "PLAINTEXT://ADDRESS", "\"ADDRESS\"\r", "ADDRESS ADDRESS;"]
@@ -38,7 +38,7 @@ fn clients_of_another_protocol_and_proxy_headers_are_named_once() {
     let port = free_ports(2);
     let kafka = format!("127.0.0.1:{port}");
     let web = format!("127.0.0.1:{}", port + 1);
-    let mut node = Single::start(&["--listen-kafka", &kafka, "--listen-http", &web]);
+    let mut node = SingleNode::start(&["--listen-kafka", &kafka, "--listen-http", &web]);
     let grpc = node.cli.bootstrap.clone();
     let peer = format!("127.0.0.1:{}", node.flags.peer);
     wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
@@ -66,7 +66,7 @@ fn clients_of_another_protocol_and_proxy_headers_are_named_once() {
 
 #[test]
 fn a_node_that_is_given_the_client_port_of_another_says_so() {
-    let first = Single::start(&[]);
+    let first = SingleNode::start(&[]);
     let joining = NodeFlags::new(2, first.dir.path().join("node-2"), &["--join", &first.cli.bootstrap]);
     let forming = NodeFlags::new(3, first.dir.path().join("node-3"), &[]);
     let list = format!("1={},3=127.0.0.1:{}", first.cli.bootstrap, forming.peer);
@@ -89,7 +89,7 @@ fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_th
     write("ca.pem", &format!("\u{feff}{ca}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
     let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     flags.extend(["--tls-listeners", "grpc", "--tls-optional-listeners", "grpc"]);
-    let node = Single::start(&flags);
+    let node = SingleNode::start(&flags);
     node.cli.ok(&["topic", "list", "--ca-file", &dir.path().join("ca.pem").display().to_string()]);
 
     // A parser quotes the line that it cannot read, as a list of numbers.
@@ -103,7 +103,7 @@ fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_th
 
 #[test]
 fn a_new_topic_names_the_units_of_bare_numbers() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let created =
         node.cli.run(&["topic", "create", "t", "--config=retention.ms=7", "--config=retention.bytes=10"]);
     assert_says(&String::from_utf8_lossy(&created.stderr), &["means 7 milliseconds", "means 10 bytes"]);

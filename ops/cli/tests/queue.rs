@@ -1,7 +1,7 @@
-//! `strandline queue` against real nodes, with the metrics, rights and audit lines of queues.
+//! `strandline queue` against real nodes, with the metrics, permissions and audit lines of queues.
 
-use crate::access::Secured;
-use crate::common::{Cli, Dev, Single, assert_says, http, wait_for};
+use crate::access::SecuredNode;
+use crate::common::{Cli, Dev, SingleNode, assert_says, http, wait_for};
 use serde_json::{Value, json};
 
 fn words(line: &str) -> Vec<&str> {
@@ -86,7 +86,7 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
 
 #[test]
 fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     cli.ok(&words("topic create mail --partitions 1 --config dedup.key=key"));
     cli.ok(&words("queue create mail g"));
@@ -155,7 +155,7 @@ fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
 
 #[test]
 fn mistaken_names_and_unfit_dead_letter_topics_are_reported() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     let refuses = |line: &str, code, text: &str| cli.refuses(&words(line), "", code, &[text]);
     refuses("queue create dlq.g g", 2, "its own dead letters");
@@ -177,7 +177,7 @@ fn mistaken_names_and_unfit_dead_letter_topics_are_reported() {
 
 #[test]
 fn letters_outlast_the_defaults_of_nodes_and_a_compressed_record_is_sent_again() {
-    let single = Single::start(&words("--message-max-bytes 100000 --log-retention-bytes 100000000"));
+    let single = SingleNode::start(&words("--message-max-bytes 100000 --log-retention-bytes 100000000"));
     let cli = &single.cli;
     cli.ok(&words("queue create mail g --partitions 1"));
     assert_says(&cli.ok(&words("topic list")), &["max.message.bytes=104096", "retention.bytes=-1"]);
@@ -190,8 +190,8 @@ fn letters_outlast_the_defaults_of_nodes_and_a_compressed_record_is_sent_again()
 }
 
 #[test]
-fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
-    let cluster = Secured::start();
+fn administration_needs_the_permissions_of_kafka_and_changes_are_audited() {
+    let cluster = SecuredNode::start();
     cluster.add_user("alice", "x");
     cluster.admin(&words("queue create mail g --partitions 1"));
     let allow = |rule: &str| cluster.admin(&words(&format!("acl add --user alice {rule}")));
@@ -217,7 +217,7 @@ fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_fails_if_the_group_cannot_be_described() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     single.cli.ok(&words("queue create mail g --partitions 1"));
     let client = crate::common::client_builder().bootstrap(&single.cli.bootstrap).build().unwrap();
     let letters = ("errors.deadletterqueue.topic.name".to_owned(), "dlq.g".to_owned());
@@ -229,7 +229,7 @@ async fn redrive_fails_if_the_group_cannot_be_described() {
 
 #[test]
 fn redrive_succeeds_without_the_permission_to_describe_the_group_and_says_so() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.add_user("alice", "x");
     cluster.admin(&words("queue create mail g --partitions 1"));
     for rule in [

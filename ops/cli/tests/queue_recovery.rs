@@ -1,7 +1,7 @@
 //! Work queues after a restore, an upgrade and `cluster recover`.
 
-use crate::access::Secured;
-use crate::common::{Cli, Dev, Single, assert_says, installed, wait_for};
+use crate::access::SecuredNode;
+use crate::common::{Cli, Dev, SingleNode, assert_says, installed, wait_for};
 use crate::identity::{Cluster, copy};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ async fn configure(client: &Client, group: &str, key: &str, value: &str) -> Resu
 }
 
 /// Backs the node up into its own directory, and returns the backup's path.
-fn back_up(node: &Single) -> String {
+fn back_up(node: &SingleNode) -> String {
     let path = node.dir.path().join("backup").display().to_string();
     node.cli.ok(&["cluster", "backup", &path]);
     path
@@ -57,8 +57,8 @@ fn back_up(node: &Single) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_queue_continues_with_its_settings_counts_times_and_dead_records() {
-    let old = Single::start(&[]);
-    let new = Single::start(&[]);
+    let old = SingleNode::start(&[]);
+    let new = SingleNode::start(&[]);
     let from = client(&old.cli);
     let to = client(&new.cli);
     old.cli.ok(&[&CREATE[..], &DELAYS].concat());
@@ -92,8 +92,8 @@ async fn a_restored_queue_continues_with_its_settings_counts_times_and_dead_reco
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_checks_queues_first_and_one_of_some_topics_leaves_the_settings_of_a_group() {
-    let old = Single::start(&[]);
-    let new = Single::start(&[]);
+    let old = SingleNode::start(&[]);
+    let new = SingleNode::start(&[]);
     let from = client(&old.cli);
     let to = client(&new.cli);
     old.cli.ok(&CREATE);
@@ -134,12 +134,12 @@ async fn a_restore_checks_queues_first_and_one_of_some_topics_leaves_the_setting
 }
 
 #[test]
-fn a_backup_without_rights_on_a_share_group_is_incomplete() {
-    let cluster = Secured::start();
+fn a_backup_without_permissions_on_a_share_group_is_incomplete() {
+    let cluster = SecuredNode::start();
     cluster.admin(&["queue", "create", "jobs", "workers"]);
     cluster.add_user("alice", "x");
-    let allow = |what: &[&str], rights| {
-        cluster.admin(&[&["acl", "add", "--user", "alice", "--allow", rights], what].concat());
+    let allow = |what: &[&str], permissions| {
+        cluster.admin(&[&["acl", "add", "--user", "alice", "--allow", permissions], what].concat());
     };
     allow(&["--cluster"], "describe,describe-configs");
     allow(&["--subject", "*"], "describe,describe-configs");
@@ -157,7 +157,7 @@ async fn the_data_of_an_earlier_release_takes_queues_only_after_the_upgrade() {
     if !installed(&["tar", "gzip"]) {
         return;
     }
-    let source = Single::start(&[]);
+    let source = SingleNode::start(&[]);
     source.cli.ok(&CREATE);
     source.cli.produce_ok(&["jobs"], "a\nb\n");
     client(&source.cli).admin().reset_queue("workers", [(jobs(), 1)].into()).await.unwrap();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Reads the same data as `released/make`, in the same format.
-fn answers(dev: &Dev) -> String {
+fn responses(dev: &Dev) -> String {
     let mut text = String::new();
     for topic in ["plain", "compacted", "keyed", "relaxed"] {
         let read =
@@ -72,7 +72,7 @@ fn upgrade(dev: &Dev, lacked_them: bool) -> String {
     }
     dev.ok(&["topic", "create", "packed", "--config", "compression.type=lz4"]);
     dev.ok(&["topic", "create", "as-sent", "--config", "compression.type=producer"]);
-    // The upgrade is refused while a node does not answer in time.
+    // The upgrade is refused while a node does not respond in time.
     let mut warnings = String::new();
     wait_for("the upgrade", || {
         let output = dev.run(&["cluster", "upgrade"]);
@@ -111,7 +111,7 @@ fn data_of_earlier_releases_opens_completely() {
         }
         assert!(!warnings.contains("as-sent"), "{warnings}");
         dev.wait_in_sync();
-        assert_eq!(answers(&dev), expected, "{release}");
+        assert_eq!(responses(&dev), expected, "{release}");
         if release.ends_with("bbe54b1") {
             assert!(!warnings.contains("compression.type"), "this release applies it already: {warnings}");
             check_schema_and_queue(&dev);

@@ -1,11 +1,11 @@
 //! Deleted records leave a line in the log of their leader.
 
-use crate::common::{Single, wait_for};
+use crate::common::{SingleNode, wait_for};
 use strandline_client::{Record, TopicPartition};
 
 #[tokio::test]
 async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
-    let node = Single::start(&["--log-retention-check-interval-ms", "50"]);
+    let node = SingleNode::start(&["--log-retention-check-interval-ms", "50"]);
     let client = crate::common::client_builder().bootstrap(node.cli.bootstrap.clone()).build().unwrap();
     let producer = client.producer().build().unwrap();
     for (topic, first_ms) in

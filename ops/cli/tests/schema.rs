@@ -1,7 +1,7 @@
 //! `strandline schema`, records with schemas, and rules for subjects, with real processes.
 
-use crate::access::Secured;
-use crate::common::{Cli, Single, assert_says};
+use crate::access::SecuredNode;
+use crate::common::{Cli, SingleNode, assert_says};
 use serde_json::{Value, json};
 
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}"#;
@@ -76,7 +76,7 @@ fn files_are_checked_without_a_cluster() {
 
 #[test]
 fn schemas_are_registered_used_for_records_and_deleted() {
-    let cluster = Single::start(&[]);
+    let cluster = SingleNode::start(&[]);
     let files = Files::new();
     let cli = &cluster.cli;
     register_and_evolve(cli, &files);
@@ -254,7 +254,7 @@ fn delete_in_two_steps(cli: &Cli, files: &Files) {
 
 #[test]
 fn rules_for_subjects_are_added_listed_and_removed_with_the_others() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let files = Files::new();
     let order = files.add("order.avsc", ORDER);
     cluster.add_user("ci", "a secret");

@@ -1,7 +1,7 @@
 //! `strandline schema import` and `export`, and schemas in backups, with real processes.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
-use crate::common::{Cli, Process, Single, free_ports, http, wait_for};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
+use crate::common::{Cli, Process, SingleNode, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -10,14 +10,14 @@ use std::process::Stdio;
 
 /// A cluster of one node, with its HTTP address.
 struct Registry {
-    node: Single,
+    node: SingleNode,
     address: String,
 }
 
 impl Registry {
     fn start() -> Registry {
         let address = format!("127.0.0.1:{}", free_ports(1));
-        let node = Single::start(&["--listen-http", &address]);
+        let node = SingleNode::start(&["--listen-http", &address]);
         wait_for("the registry to answer", || {
             http::try_request(&address, "GET", "/subjects", &[], "")
                 .is_ok_and(|response| response.status == 200)
@@ -227,7 +227,7 @@ fn subjects_that_urls_would_drop_are_imported_and_plain_http_prefers_no_proxy() 
     source.register("%2E%2E", fixed(2));
     source.call("PUT", "/config/%2E", json!({"compatibility": "FULL"}));
     let mut command = target.node.cli.command(&["schema", "import", "--from", &source.url()]);
-    // As a proxy, the target would answer with its own empty registry.
+    // As a proxy, the target would respond with its own empty registry.
     command.env_remove("no_proxy").env_remove("NO_PROXY").env("HTTP_PROXY", target.url());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -325,7 +325,7 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
     let path = |name: &str| directory.path().join(name).display().to_string();
     let mut flags = certificate_flags(directory.path());
     flags.extend(["--tls-listeners".to_owned(), "http".to_owned()]);
-    let source = Secured::start_with(|_| flags);
+    let source = SecuredNode::start_with(|_| flags);
     std::fs::write(path("text.avsc"), r#""string""#).unwrap();
     std::fs::write(path("password"), format!("{ADMIN_PASSWORD}\r\n")).unwrap();
     source.admin(&["schema", "register", "notes", &path("text.avsc")]);
@@ -354,7 +354,7 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
     assert_eq!(seen["maxIds"], json!({"": 1}));
 
     source.admin(&["cluster", "backup", &path("backup")]);
-    let restored = Secured::start();
+    let restored = SecuredNode::start();
     restored.admin(&["cluster", "restore", &path("backup")]);
     assert!(restored.ok_as("alice", "of alice", &["schema", "list"]).contains("notes"));
 }
@@ -404,15 +404,15 @@ fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
     assert!(cli.json(&restore)["warnings"][0].to_string().contains("normalize of the default context"));
 }
 
-/// Answers each request with what `answer` returns for its head, until a connection sends nothing.
-fn serve(listener: TcpListener, response: impl Fn(&str) -> (&'static str, String)) {
+/// Responds to each request with what `respond` returns for its head, until a connection sends nothing.
+fn serve(listener: TcpListener, respond: impl Fn(&str) -> (&'static str, String)) {
     for mut stream in listener.incoming().flatten() {
         let lines = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
         let head = lines.collect::<Vec<_>>().join("\n");
         if head.is_empty() {
             return;
         }
-        let (status, body) = answer(&head);
+        let (status, body) = respond(&head);
         let length = body.len();
         let _ = write!(
             stream,

@@ -1,6 +1,6 @@
 //! The SDK's typed serializers against a real node.
 
-use crate::common::Single;
+use crate::common::SingleNode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strandline_client::schemas::codec::{
@@ -60,7 +60,7 @@ fn order_schema(kind: SchemaType) -> SchemaContent {
 
 #[test]
 fn typed_records_are_written_and_read_with_schemas_of_the_registry() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let client =
             crate::common::client_builder().bootstrap(&single.cli.bootstrap).connect().await.unwrap();

@@ -1,8 +1,8 @@
 //! Planned work on real processes: settings that change without a restart, the suspension of automatic replacement,
 //! and whether a node can stop.
 
-use crate::access::Secured;
-use crate::common::{Cli, Dev, Single, signal, wait_for};
+use crate::access::SecuredNode;
+use crate::common::{Cli, Dev, SingleNode, signal, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ fn a_node_keeps_its_replicas_while_its_replacement_is_suspended() {
 
 #[test]
 fn the_log_level_changes_at_once_and_lasts_over_a_restart() {
-    let mut single = Single::start(&["--log-level", "error"]);
+    let mut single = SingleNode::start(&["--log-level", "error"]);
     let path = single.flags.dir.with_extension("log");
     let lines = || std::fs::read_to_string(&path).unwrap().matches("these settings override").count();
     let settings = |cli: &Cli, words: &[&str]| cli.json(&[&["cluster", "settings"], words].concat());
@@ -82,10 +82,11 @@ fn the_log_level_changes_at_once_and_lasts_over_a_restart() {
 }
 
 #[test]
-fn a_change_needs_its_right_and_is_audited_whatever_the_log_level() {
-    let cluster = Secured::start();
+fn a_change_needs_its_permission_and_is_audited_whatever_the_log_level() {
+    let cluster = SecuredNode::start();
     cluster.add_user("alice", "x");
-    let allow = |right| cluster.admin(&["acl", "add", "--user", "alice", "--cluster", "--allow", right]);
+    let allow =
+        |permission| cluster.admin(&["acl", "add", "--user", "alice", "--cluster", "--allow", permission]);
     let list = ["cluster", "settings", "list"];
     let set = ["cluster", "settings", "set", "log.level=error,audit=off"];
     allow("alter");

@@ -1,6 +1,6 @@
 //! `Client::read` against a real node.
 
-use crate::common::Single;
+use crate::common::SingleNode;
 use futures::{StreamExt, TryStreamExt};
 use strandline_client::{OffsetSpec, ReadOptions, TopicPartition};
 
@@ -8,7 +8,7 @@ use strandline_client::{OffsetSpec, ReadOptions, TopicPartition};
 fn a_client_reads_more_often_than_a_connection_may_have_streams() {
     // A node allows 4096.
     const READS: usize = 4_500;
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     single.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {

@@ -1,7 +1,7 @@
 //! `produce` and `consume` when they are interrupted, when the other end of a pipe stalls, and when their topic
 //! changes.
 
-use crate::common::{Cli, Dev, Single, signal, wait_for};
+use crate::common::{Cli, Dev, SingleNode, signal, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::AsRawFd;
@@ -55,7 +55,7 @@ fn end_offset(cli: &Cli, partition: usize) -> u64 {
 
 #[test]
 fn an_interrupted_produce_says_how_much_was_written() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     single.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     let mut child = start(&single.cli, &["--json", "produce", "t"]);
     let mut input = child.stdin.take().unwrap();
@@ -101,7 +101,7 @@ fn an_interrupted_produce_does_not_wait_for_a_cluster_that_stalls() {
 
 #[test]
 fn consume_can_be_interrupted_while_nobody_reads_its_output() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     single.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     single.cli.produce_ok(&["t"], &format!("{}\n", "x".repeat(99)).repeat(10_000));
     let child = start(&single.cli, &["consume", "t"]);
@@ -115,7 +115,7 @@ fn consume_can_be_interrupted_while_nobody_reads_its_output() {
 
 #[test]
 fn consume_ends_at_the_end_although_another_partition_grows() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     // Without waiting for the disk, there is no pause between the new records.
     single.cli.ok(&["topic", "create", "t", "--partitions", "2", "--config", "flush=os"]);
     single.cli.produce_ok(&["t", "--partition", "0"], "old\n");
@@ -137,7 +137,7 @@ fn consume_ends_at_the_end_although_another_partition_grows() {
 
 #[test]
 fn consume_fails_when_its_topic_is_deleted_and_created_again() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let create = ["topic", "create", "t", "--partitions", "1"];
     single.cli.ok(&create);
     single.cli.produce_ok(&["t"], "old\n");
@@ -156,7 +156,7 @@ fn consume_fails_when_its_topic_is_deleted_and_created_again() {
 
 #[test]
 fn a_group_member_that_reads_to_the_end_fails_when_its_topic_is_deleted_and_created_again() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let create = ["topic", "create", "t", "--partitions", "1", "--config", "flush=os"];
     single.cli.ok(&create);
     // Twice as much as the command reads in advance.
@@ -176,7 +176,7 @@ fn a_group_member_that_reads_to_the_end_fails_when_its_topic_is_deleted_and_crea
 
 #[test]
 fn consume_of_an_idle_topic_ends_with_its_reader_and_leaves_its_group() {
-    let single = Single::start(&["--group-initial-rebalance-delay-ms", "0"]);
+    let single = SingleNode::start(&["--group-initial-rebalance-delay-ms", "0"]);
     single.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     single.cli.produce_ok(&["t"], "a\n");
     let mut child = start(&single.cli, &["consume", "t", "--group", "g"]);

@@ -1,6 +1,6 @@
 //! Tiered topics on real nodes with a directory as their bucket: settings, backups and restores.
 
-use crate::common::{Cli, Dev, GUARD, NodeFlags, Single, assert_says, partitions, wait_for};
+use crate::common::{Cli, Dev, GUARD, NodeFlags, SingleNode, assert_says, partitions, wait_for};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -103,7 +103,7 @@ async fn the_bucket_alone_restores_the_committed_records_from_the_log_start_on()
     source.client.admin().delete_records(&tp(), Some(1)).await.unwrap();
     source.wait(|survey| survey.start.is_some_and(|(_, start)| start.get() == 1)).await;
 
-    let target = Single::start(&["--log-retention-bytes=1GiB"]);
+    let target = SingleNode::start(&["--log-retention-bytes=1GiB"]);
     let report = target.cli.json(&source.restore(&[]));
     assert_eq!((&report["records"], &report["partitions"]), (&json!(4), &json!(2)));
     assert_says(&report["warnings"].to_string(), &["without remote.storage.enable", "retention.bytes=-1"]);
@@ -135,7 +135,7 @@ async fn lost_and_damaged_objects_are_listed_and_the_rest_is_restored() {
     change(&files[3], |bytes| bytes.truncate(bytes.len() - 1));
     change(&files[5], Vec::clear);
 
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     let output = target.cli.run(&source.restore(&["--json"]));
     assert_eq!(output.status.code(), Some(8), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -174,7 +174,7 @@ async fn schemas_come_from_a_backup_after_the_restore_from_the_bucket() {
     source.upload("a", 1).await;
     cli.ok(&["cluster", "backup", &backup, "--no-remote"]);
 
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     target.cli.ok(&source.restore(&[]));
     assert_eq!(target.cli.json(&["schema", "list"]), json!([]));
     target.cli.ok(&["cluster", "restore", &backup]);
@@ -209,7 +209,7 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let stopped = format!("{rest}-stopped");
     assert_eq!(cli.json(&["cluster", "backup", &stopped, "--topic", "t", "--no-remote"])["records"], 3);
 
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     let cli = &target.cli;
     let admin = client(&target.cli).admin();
     assert_says(&cli.json(&["cluster", "restore", &whole]).to_string(), &["without remote.storage.enable"]);
@@ -254,7 +254,7 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     cli.ok(&["topic", "alter", "t", "--config=retention.bytes=3000000"]);
     assert_eq!(cli.json(&["cluster", "backup", &late, "--no-remote"])["records"], 1);
 
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     let cli = &target.cli;
     let admin = client(&target.cli).admin();
     let expect = async |values: &str, limit: &str| {
@@ -321,7 +321,7 @@ async fn a_restore_warns_of_deleted_offsets_between_a_backup_and_its_bucket() {
     admin.delete_records(&tp(), Some(2)).await.unwrap();
     wait_for("the new log start", || first.ancestors().nth(2).unwrap().join("1-2.start").exists());
 
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     let report = target.cli.json(&source.restore(&[&backup])).to_string();
     assert_eq!(records(&target.cli, "%o:%v"), "0:a 2:c ");
     assert_says(&report, &["has deleted the offsets 1 to 1"]);
@@ -370,7 +370,7 @@ fn a_restore_says_at_once_why_it_cannot_read_the_bucket() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", server.local_addr().unwrap());
     std::thread::spawn(move || server.incoming().for_each(drop));
-    let target = Single::start(&[]);
+    let target = SingleNode::start(&[]);
     let mut restore = target.cli.command(&["--timeout=10s", "cluster", "restore", "--from-bucket", "s3://b"]);
     for (key, value) in [("ENDPOINT", &*endpoint), ("ACCESS_KEY_ID", "i"), ("SECRET_ACCESS_KEY", "sesame")] {
         restore.env(format!("STRANDLINE_REMOTE_LOG_{key}"), value);

@@ -1,6 +1,6 @@
 //! Defaults of topics that change while the cluster runs (KIP-226), and their way through backups and mirrors.
 
-use crate::common::{Cli, Dev, Single, wait_for};
+use crate::common::{Cli, Dev, SingleNode, wait_for};
 use strandline_client::Record;
 
 const DAY_MS: i64 = 86_400_000;
@@ -57,7 +57,7 @@ fn large_line() -> String {
 
 #[test]
 fn existing_topics_follow_the_retention_of_the_cluster_and_return_to_that_of_the_file() {
-    let mut node = Single::start(&[&QUICK_RETENTION[..], &["--log-retention-hours", "240"]].concat());
+    let mut node = SingleNode::start(&[&QUICK_RETENTION[..], &["--log-retention-hours", "240"]].concat());
     let cli = node.cli.clone();
     create(&cli, "follows", &[]);
     create(&cli, "own", &["--config", "retention.ms=30d"]);
@@ -85,7 +85,7 @@ fn existing_topics_follow_the_retention_of_the_cluster_and_return_to_that_of_the
 
 #[test]
 fn new_topics_get_the_defaults_of_the_cluster_and_wrong_ones_are_refused() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let cli = &node.cli;
     create(cli, "before", &[]);
     cli.refuses(&["produce", "first-use"], "x\n", 3, &["first-use"]);
@@ -138,7 +138,7 @@ fn writes_need_the_minimum_of_the_cluster_until_it_is_unset() {
 #[test]
 fn a_restore_brings_the_defaults_before_the_records_and_spares_other_topics() {
     // A journal file may be smaller than a batch.
-    let mut old = Single::start(&["--journal-file-bytes", "1MiB"]);
+    let mut old = SingleNode::start(&["--journal-file-bytes", "1MiB"]);
     let large = large_line();
     create(&old.cli, "t", &[]);
     assert!(!old.cli.produce(&["t"], &large).status.success());
@@ -150,18 +150,18 @@ fn a_restore_brings_the_defaults_before_the_records_and_spares_other_topics() {
     let directory = crate::common::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     old.cli.ok(&["cluster", "backup", path]);
-    let restore = |new: &Single| {
+    let restore = |new: &SingleNode| {
         let said = new.cli.json(&["cluster", "restore", path]);
         wait_for_retention(&new.cli);
         assert!(new.cli.read("t") == format!("old\n{large}"));
         said["warnings"].to_string()
     };
 
-    let empty = Single::start(&QUICK_RETENTION);
+    let empty = SingleNode::start(&QUICK_RETENTION);
     assert_eq!(restore(&empty), "[]");
     assert_eq!(config(&empty.cli, "t", "retention.ms"), ((30 * DAY_MS).to_string(), true));
 
-    let used = Single::start(&[&QUICK_RETENTION[..], &["--log-retention-ms", "-1"]].concat());
+    let used = SingleNode::start(&[&QUICK_RETENTION[..], &["--log-retention-ms", "-1"]].concat());
     create(&used.cli, "other", &[]);
     write_old(&used.cli, "other", 100);
     assert!(restore(&used).contains("could delete records of topic other"));

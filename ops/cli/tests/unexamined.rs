@@ -47,7 +47,7 @@ impl Service<http::Request<Body>> for Proxy {
 }
 
 /// A cluster of one node that advertises the address of a proxy.
-struct Proxied {
+struct ProxiedNode {
     cli: Cli,
     proxy: Proxy,
     _runtime: tokio::runtime::Runtime,
@@ -55,8 +55,8 @@ struct Proxied {
     _directory: tempfile::TempDir,
 }
 
-impl Proxied {
-    fn start() -> Proxied {
+impl ProxiedNode {
+    fn start() -> ProxiedNode {
         let address = format!("127.0.0.1:{}", free_ports(1));
         let directory = common::tempdir().unwrap();
         let [flags] = NodeFlags::cluster(directory.path(), &["--advertise-grpc", &address]);
@@ -70,7 +70,7 @@ impl Proxied {
 
         let cli = Cli { bootstrap: address };
         cli.ok(&["cluster", "status", "--wait=2m"]);
-        Proxied { cli, proxy, _runtime: runtime, _node: node, _directory: directory }
+        ProxiedNode { cli, proxy, _runtime: runtime, _node: node, _directory: directory }
     }
 
     fn refuse(&self, name: &'static str, code: Code) {
@@ -80,7 +80,7 @@ impl Proxied {
 
 #[test]
 fn the_doctor_warns_if_a_question_has_failed_but_not_if_the_release_lacks_it() {
-    let cluster = Proxied::start();
+    let cluster = ProxiedNode::start();
     cluster.refuse(INTENDED_REPLICAS, Code::Unimplemented);
     // A machine that is short of something gives a warning of its own.
     wait_for("the doctor to find nothing", || cluster.cli.run(&["cluster", "doctor"]).status.success());
@@ -92,7 +92,7 @@ fn the_doctor_warns_if_a_question_has_failed_but_not_if_the_release_lacks_it() {
 
 #[test]
 fn a_wait_for_health_shows_the_last_status_although_no_node_responds_at_its_end() {
-    let cluster = Proxied::start();
+    let cluster = ProxiedNode::start();
     // On a busy machine, the time can be over before the command has had its first status.
     wait_for("a wait that has had a status", || {
         cluster.refuse(INTENDED_REPLICAS, Code::Unauthenticated);
@@ -165,16 +165,16 @@ fn dashboard_states(address: &str) -> impl Iterator<Item = Value> + use<> {
 }
 
 /// Suspends a process until it is dropped.
-struct Frozen(i32);
+struct FrozenProcess(i32);
 
-impl Frozen {
-    fn new(pid: i32) -> Frozen {
+impl FrozenProcess {
+    fn new(pid: i32) -> FrozenProcess {
         signal(pid, libc::SIGSTOP);
-        Frozen(pid)
+        FrozenProcess(pid)
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenProcess {
     fn drop(&mut self) {
         signal(self.0, libc::SIGCONT);
     }
@@ -187,7 +187,7 @@ fn the_dashboard_no_longer_calls_a_cluster_healthy_once_its_majority_is_silent()
     let mut states = dashboard_states(&dev.http(1));
     states.find(|state| state["reasons"] == json!([])).unwrap();
 
-    let _frozen = [2, 3].map(|node| Frozen::new(dev.pid(node).unwrap()));
+    let _frozen = [2, 3].map(|node| FrozenProcess::new(dev.pid(node).unwrap()));
     let is_majority_silent = |state: &Value| [1, 2].iter().all(|at| state["nodes"][at]["answers"] == false);
     let state = states.find(is_majority_silent).unwrap();
     assert_ne!(state["reasons"], json!([]), "{state}");

@@ -17,7 +17,7 @@ pub fn password(question: &str) -> Result<Option<String>, Failure> {
     let failed = |error: io::Error| {
         Failure::new(Exit::Failure, format_args!("cannot read a password from the terminal: {error}"))
     };
-    let quiet = Quiet::new(&terminal).map_err(failed)?;
+    let quiet = NoEchoGuard::new(&terminal).map_err(failed)?;
     terminal.write_all(question.as_bytes()).map_err(failed)?;
     let line = read_line(&mut terminal);
     drop(quiet);
@@ -77,12 +77,12 @@ fn read_line(terminal: &mut File) -> io::Result<Option<String>> {
 
 /// A terminal that neither shows what is typed nor turns Ctrl-C into a signal, which would leave it in this
 /// state. It is restored when this is dropped.
-struct Quiet {
+struct NoEchoGuard {
     terminal: i32,
     before: libc::termios,
 }
 
-impl Quiet {
+impl NoEchoGuard {
     fn new(terminal: &File) -> io::Result<Self> {
         let terminal = terminal.as_raw_fd();
         // SAFETY: the file is open, and the structure is filled by the call or not used.
@@ -96,12 +96,12 @@ impl Quiet {
             if libc::tcsetattr(terminal, libc::TCSAFLUSH, &quiet) != 0 {
                 return Err(io::Error::last_os_error());
             }
-            Ok(Quiet { terminal, before })
+            Ok(NoEchoGuard { terminal, before })
         }
     }
 }
 
-impl Drop for Quiet {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         // SAFETY: the terminal outlives this, and the settings are those that it had.
         unsafe {

@@ -4,7 +4,7 @@ use super::connect;
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_ms};
-use crate::signals::{Signals, Stop};
+use crate::signals::{Signals, StopSignal};
 use crate::table::table;
 use indicatif::ProgressBar;
 use std::time::Duration;
@@ -128,7 +128,7 @@ async fn watch(demo: &Demo, signals: &mut Signals, out: Output, bar: &ProgressBa
     }
 }
 
-fn interrupted(stop: Stop) -> Failure {
+fn interrupted(stop: StopSignal) -> Failure {
     Failure::interrupted(format_args!(
         "ended at once by a second {stop}; payments in flight may have been written"
     ))

@@ -29,7 +29,7 @@ Examples:
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        of: Owner,
+        of: TenantArgs,
     },
     /// Show one dead letter with its event
     #[command(after_help = "Example:\n    strandline dlq show 16c655b6e2e3")]
@@ -37,7 +37,7 @@ Examples:
         /// Key of the dead letter, or the beginning of it
         key: String,
         #[command(flatten)]
-        of: Owner,
+        of: TenantArgs,
     },
     /// Send failed events through the pipeline again
     #[command(after_help = "\
@@ -55,12 +55,12 @@ all letters takes longer than --timeout, --all fails after it has redriven those
         #[arg(long, conflicts_with = "keys")]
         all: bool,
         #[command(flatten)]
-        of: Owner,
+        of: TenantArgs,
     },
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Owner {
+pub struct TenantArgs {
     /// Only the dead letters of this tenant
     #[arg(long, value_name = "NAME", value_parser = Tenant::parse)]
     tenant: Option<Tenant>,

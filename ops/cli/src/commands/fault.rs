@@ -42,12 +42,12 @@ enum FaultCommand {
 Examples:
     strandline fault kill 2
     strandline fault kill the leader of orders-3 --wait")]
-    Kill(TakeOut),
+    Kill(OutageArgs),
     /// Suspend a node with SIGSTOP: its connections stay open, and it does not respond
     #[command(after_help = "\
 Examples:
     strandline fault freeze the coordinator of billing")]
-    Freeze(TakeOut),
+    Freeze(OutageArgs),
     /// Cut a node off from the other nodes, in both directions; clients still reach it
     #[command(after_help = "\
 Examples:
@@ -55,7 +55,7 @@ Examples:
     strandline fault isolate 2 --clients")]
     Isolate {
         #[command(flatten)]
-        node: TakeOut,
+        node: OutageArgs,
         /// Cut it off from clients as well
         #[arg(long)]
         clients: bool,
@@ -102,7 +102,7 @@ Examples:
 
 // Not a doc comment, which would replace the command's description in `--help`.
 #[derive(Debug, clap::Args)]
-struct TakeOut {
+struct OutageArgs {
     /// Node id or role
     #[arg(required = true)]
     target: Vec<String>,
@@ -113,11 +113,11 @@ struct TakeOut {
 
 pub async fn run(args: FaultArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let of = |fault, words: Vec<String>| Request::new(fault, (!words.is_empty()).then(|| words.join(" ")));
-    let take_out = |fault, node: TakeOut| Request { wait: node.wait, ..of(fault, node.target) };
+    let outage = |fault, node: OutageArgs| Request { wait: node.wait, ..of(fault, node.target) };
     let request = match args.command {
-        FaultCommand::Kill(node) => take_out(Fault::Kill, node),
-        FaultCommand::Freeze(node) => take_out(Fault::Freeze, node),
-        FaultCommand::Isolate { node, clients } => Request { clients, ..take_out(Fault::Isolate, node) },
+        FaultCommand::Kill(node) => outage(Fault::Kill, node),
+        FaultCommand::Freeze(node) => outage(Fault::Freeze, node),
+        FaultCommand::Isolate { node, clients } => Request { clients, ..outage(Fault::Isolate, node) },
         FaultCommand::Slow { target, delay } => {
             Request { delay_ms: delay.map(millis), ..of(Fault::Slow, target) }
         }

@@ -119,7 +119,7 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             }
             let pending = pending_offsets(&admin, &group).await?;
             let mut document = document(&description, &progress);
-            document["pending_offsets"] = pending.iter().map(Pending::document).collect();
+            document["pending_offsets"] = pending.iter().map(PendingOffset::document).collect();
             let bottlenecks = Bottlenecks::receive(admin.group_bottlenecks(&description), out).await;
             document["bottlenecks"] = bottlenecks.document();
             let sections = [page(&description, &progress), pending_table(&pending), bottlenecks.section()];
@@ -244,13 +244,13 @@ fn show_moves(reset: &Reset, to: ResetTarget, out: Output) -> Result<(), Failure
 }
 
 /// An offset of a group in an open transaction.
-pub(super) struct Pending {
+pub(super) struct PendingOffset {
     pub partition: TopicPartition,
     offset: i64,
     transactional_id: String,
 }
 
-impl Pending {
+impl PendingOffset {
     fn document(&self) -> Value {
         json!({
             "topic": &*self.partition.topic, "partition": self.partition.partition, "offset": self.offset,
@@ -269,7 +269,7 @@ impl Pending {
     }
 }
 
-pub(super) async fn pending_offsets(admin: &Admin, group: &str) -> Result<Vec<Pending>, Failure> {
+pub(super) async fn pending_offsets(admin: &Admin, group: &str) -> Result<Vec<PendingOffset>, Failure> {
     let transactions = match admin.group_transactions(group).await {
         // Nodes of an older release have none.
         Err(error) if error.code() == Some(ErrorCode::Rejected) => Vec::new(),
@@ -279,15 +279,19 @@ pub(super) async fn pending_offsets(admin: &Admin, group: &str) -> Result<Vec<Pe
     for transaction in transactions {
         for pending in transaction.offsets.into_iter().filter(|pending| pending.group == group) {
             let transactional_id = transaction.transactional_id.clone();
-            all.push(Pending { partition: pending.partition, offset: pending.offset, transactional_id });
+            all.push(PendingOffset {
+                partition: pending.partition,
+                offset: pending.offset,
+                transactional_id,
+            });
         }
     }
     Ok(all)
 }
 
-fn pending_table(pending: &[Pending]) -> String {
+fn pending_table(pending: &[PendingOffset]) -> String {
     let Some(first) = pending.first() else { return String::new() };
-    let rows = pending.iter().map(|Pending { partition: tp, offset, transactional_id }| {
+    let rows = pending.iter().map(|PendingOffset { partition: tp, offset, transactional_id }| {
         [tp.topic.to_string(), tp.partition.to_string(), offset.to_string(), transactional_id.clone()]
     });
     format!(

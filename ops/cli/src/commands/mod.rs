@@ -53,7 +53,7 @@ use strandline_client::{Client, ClientBuilder};
 const DATA_THREADS: usize = 2;
 
 /// A command of any type, so that the runtime's code is compiled once.
-type Running<'a> = LocalBoxFuture<'a, Result<(), Failure>>;
+type CommandFuture<'a> = LocalBoxFuture<'a, Result<(), Failure>>;
 
 /// Runs a command to its end.
 pub fn run(cli: Cli) -> Result<(), Failure> {
@@ -107,7 +107,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
 }
 
 /// Runs a command that makes a few requests. SIGINT and SIGTERM interrupt it at any point.
-fn run_on_one_thread(command: Running<'_>) -> Result<(), Failure> {
+fn run_on_one_thread(command: CommandFuture<'_>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(no_runtime)?.block_on(async {
         let mut signals = Signals::listen()?;
@@ -120,7 +120,7 @@ fn run_on_one_thread(command: Running<'_>) -> Result<(), Failure> {
 }
 
 /// Runs a command that handles signals itself, because it has work to finish or to explain.
-fn run_on_threads(threads: usize, command: Running<'_>) -> Result<(), Failure> {
+fn run_on_threads(threads: usize, command: CommandFuture<'_>) -> Result<(), Failure> {
     let runtime = match threads {
         // With one thread there is no other thread to wake.
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),

@@ -106,7 +106,7 @@ async fn run_node(
 }
 
 /// Runs the node together with a gateway that is its client. On shutdown the gateway stops first, so that its
-/// open requests are answered while the node still serves. If the node ends on its own, so does the gateway.
+/// open requests get their responses while the node still serves. If the node ends on its own, so does the gateway.
 async fn with_gateway(
     config: NodeConfig,
     shutdown: impl Future<Output = ()> + Send + 'static,
@@ -142,7 +142,7 @@ async fn with_gateway(
         node: Some(Arc::new(own_node)),
         keeps_history: true,
     };
-    let (served, last_answer) = tokio::sync::oneshot::channel();
+    let (served, last_response) = tokio::sync::oneshot::channel();
     let serving = tokio::spawn(async move {
         let ended = strandline_gateway::serve(gateway, listener, client, host, shutdown).await;
         // Fails if the node has ended on its own.
@@ -151,7 +151,7 @@ async fn with_gateway(
     });
     let node = run_node(config, on_start, async {
         // Also completes if the gateway's task panicked. The node then stops as well.
-        let _ = last_answer.await;
+        let _ = last_response.await;
     })
     .await;
     if node.is_err() {

@@ -71,12 +71,12 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
     match command {
         TxnCommand::List { states, older_than } => {
             let mut all = admin.list_transactions().await?;
-            let now_ms = client.now_ms();
+            let wall_ms = client.now_ms();
             all.retain(|found| {
                 (states.is_empty() || states.iter().any(|state| state.eq_ignore_ascii_case(&found.state)))
-                    && older_than.is_none_or(|limit| open_for(found, now_ms).is_some_and(|age| age > limit))
+                    && older_than.is_none_or(|limit| open_for(found, wall_ms).is_some_and(|age| age > limit))
             });
-            let documents: Vec<Value> = all.iter().map(|found| document(found, now_ms)).collect();
+            let documents: Vec<Value> = all.iter().map(|found| document(found, wall_ms)).collect();
             out.show(&documents, || {
                 let rows = all.iter().map(|found| {
                     [
@@ -84,7 +84,7 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
                         found.state.clone(),
                         found.producer_id.to_string(),
                         found.producer_epoch.to_string(),
-                        or_dash(open_for(found, now_ms).map(human)),
+                        or_dash(open_for(found, wall_ms).map(human)),
                         human(found.timeout),
                     ]
                 });
@@ -93,10 +93,11 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
         }
         TxnCommand::Describe { id } => {
             let found = admin.describe_transaction(&id).await.map_err(failure)?;
-            let now_ms = client.now_ms();
-            let lookups = futures::stream::iter(&found.partitions).map(|tp| Ends::look_up(&admin, tp));
-            let ends: Vec<Ends> = lookups.buffered(CONCURRENCY).collect().await;
-            out.show(&details(&found, &ends, now_ms), || page(&found, &ends, now_ms))
+            let wall_ms = client.now_ms();
+            let lookups =
+                futures::stream::iter(&found.partitions).map(|tp| PartitionEnds::look_up(&admin, tp));
+            let ends: Vec<PartitionEnds> = lookups.buffered(CONCURRENCY).collect().await;
+            out.show(&details(&found, &ends, wall_ms), || page(&found, &ends, wall_ms))
         }
         TxnCommand::Abort { id, dry_run: true } => {
             let found = admin.describe_transaction(&id).await.map_err(failure)?;
@@ -135,7 +136,7 @@ async fn open_records(admin: &Admin, found: &TransactionDescription) -> Option<u
     let admin = admin.with_isolation(Isolation::Uncommitted);
     let mut total = 0;
     for tp in &found.partitions {
-        let ends = Ends::look_up(&admin, tp).await;
+        let ends = PartitionEnds::look_up(&admin, tp).await;
         let mut next = ends.stable?;
         let mut open = 0;
         while next < ends.high_watermark? {
@@ -163,8 +164,8 @@ fn failure(error: Error) -> Failure {
 }
 
 /// Age of the open transaction, by this machine's clock.
-fn open_for(found: &TransactionDescription, now_ms: i64) -> Option<Duration> {
-    Some(Duration::from_millis(now_ms.saturating_sub(found.start_time_ms?).max(0) as u64))
+fn open_for(found: &TransactionDescription, wall_ms: i64) -> Option<Duration> {
+    Some(Duration::from_millis(wall_ms.saturating_sub(found.start_time_ms?).max(0) as u64))
 }
 
 fn human(time: Duration) -> String {
@@ -172,20 +173,23 @@ fn human(time: Duration) -> String {
 }
 
 /// The ends of a partition, as far as its leader has told them.
-struct Ends {
+struct PartitionEnds {
     stable: Option<i64>,
     high_watermark: Option<i64>,
 }
 
-impl Ends {
-    async fn look_up(admin: &Admin, tp: &TopicPartition) -> Ends {
+impl PartitionEnds {
+    async fn look_up(admin: &Admin, tp: &TopicPartition) -> PartitionEnds {
         let end = |isolation| async move {
             let admin = admin.with_isolation(isolation);
             let listed = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]);
             tokio::time::timeout(LOOKUP_TIMEOUT, listed).await.ok()?.ok()?.get(tp)?.offset
         };
         // In this order, so that the stable end is never above the high watermark.
-        Ends { stable: end(Isolation::Committed).await, high_watermark: end(Isolation::Uncommitted).await }
+        PartitionEnds {
+            stable: end(Isolation::Committed).await,
+            high_watermark: end(Isolation::Uncommitted).await,
+        }
     }
 
     /// Offsets that consumers of committed records cannot read yet.
@@ -194,16 +198,16 @@ impl Ends {
     }
 }
 
-fn document(found: &TransactionDescription, now_ms: i64) -> Value {
+fn document(found: &TransactionDescription, wall_ms: i64) -> Value {
     json!({
         "transactional_id": found.transactional_id, "state": found.state, "producer_id": found.producer_id,
         "producer_epoch": found.producer_epoch, "timeout_ms": found.timeout.as_millis() as u64,
-        "start_time_ms": found.start_time_ms, "open_ms": open_for(found, now_ms).map(|age| age.as_millis() as u64),
+        "start_time_ms": found.start_time_ms, "open_ms": open_for(found, wall_ms).map(|age| age.as_millis() as u64),
         "last_end_reason": found.end_reason,
     })
 }
 
-fn details(found: &TransactionDescription, ends: &[Ends], now_ms: i64) -> Value {
+fn details(found: &TransactionDescription, ends: &[PartitionEnds], wall_ms: i64) -> Value {
     let partitions = found.partitions.iter().zip(ends).map(|(tp, ends)| {
         json!({
             "topic": &*tp.topic, "partition": tp.partition, "stable_end": ends.stable,
@@ -216,18 +220,18 @@ fn details(found: &TransactionDescription, ends: &[Ends], now_ms: i64) -> Value 
             "offset": pending.offset,
         })
     });
-    let mut document = document(found, now_ms);
+    let mut document = document(found, wall_ms);
     (document["partitions"], document["offsets"]) = (partitions.collect(), offsets.collect());
     document
 }
 
-fn page(found: &TransactionDescription, ends: &[Ends], now_ms: i64) -> String {
+fn page(found: &TransactionDescription, ends: &[PartitionEnds], wall_ms: i64) -> String {
     let mut page = facts([
         ("transactional id", found.transactional_id.clone()),
         ("state", found.state.clone()),
         ("producer", format!("{}, epoch {}", found.producer_id, found.producer_epoch)),
         ("started at", or_dash(found.start_time_ms.map(time_of_ms))),
-        ("open for", or_dash(open_for(found, now_ms).map(human))),
+        ("open for", or_dash(open_for(found, wall_ms).map(human))),
         ("timeout", human(found.timeout)),
         ("last ended by", or_dash(found.end_reason.as_ref())),
     ]);

@@ -1,4 +1,4 @@
-//! Commands that order work in the cluster and then show its progress. A signal ends only the display, so
+//! Commands that start work in the cluster and then show its progress. A signal ends only the display, so
 //! each command says beforehand what continues without it, and how to stop that.
 
 use super::cluster::names;
@@ -24,7 +24,7 @@ pub const STANDSTILL: u32 = 5;
 
 /// State of the command's work, for the message that a signal causes.
 #[derive(Debug, Default)]
-enum Work {
+enum WorkState {
     #[default]
     Unknown,
     ChangesNothing,
@@ -34,29 +34,29 @@ enum Work {
 /// Message for a user who ends the command by a signal.
 #[derive(Debug, Default)]
 pub struct Watch {
-    work: RefCell<Work>,
+    work: RefCell<WorkState>,
 }
 
 impl Watch {
     /// Notes what continues in the cluster without this command, and how to stop it.
     pub fn goes_on(&self, text: impl Into<String>) {
-        *self.work.borrow_mut() = Work::GoesOn(text.into());
+        *self.work.borrow_mut() = WorkState::GoesOn(text.into());
     }
 
     /// Notes that the command only reads, or has not changed anything yet.
     pub fn changes_nothing(&self) {
-        *self.work.borrow_mut() = Work::ChangesNothing;
+        *self.work.borrow_mut() = WorkState::ChangesNothing;
     }
 
     /// Notes that the command may change something from now on.
     pub fn may_change(&self) {
-        *self.work.borrow_mut() = Work::Unknown;
+        *self.work.borrow_mut() = WorkState::Unknown;
     }
 
     /// A command that loses the connection after it has ordered something has not failed without effect.
     fn disconnected(&self, failure: Failure) -> Failure {
         match self.work.take() {
-            Work::GoesOn(text) if failure.exit == Exit::Unreachable => {
+            WorkState::GoesOn(text) if failure.exit == Exit::Unreachable => {
                 failure.with_exit(Exit::OutcomeUnknown).hint(text)
             }
             _ => failure,
@@ -65,9 +65,11 @@ impl Watch {
 
     fn interrupted(&self) -> Failure {
         match self.work.take() {
-            Work::GoesOn(text) => Failure::interrupted("interrupted; only the display has ended").hint(text),
-            Work::ChangesNothing => Failure::interrupted("interrupted; nothing was changed"),
-            Work::Unknown => Failure::interrupted("interrupted; the operation may have taken effect"),
+            WorkState::GoesOn(text) => {
+                Failure::interrupted("interrupted; only the display has ended").hint(text)
+            }
+            WorkState::ChangesNothing => Failure::interrupted("interrupted; nothing was changed"),
+            WorkState::Unknown => Failure::interrupted("interrupted; the operation may have taken effect"),
         }
     }
 }
@@ -188,7 +190,7 @@ impl Goal {
     /// Whether the cluster still intends to reach it, although it makes no move at the moment.
     async fn is_intended(self, admin: &Admin, left: &[&ReplicaMove]) -> bool {
         let Goal::Number(number) = self else { return false };
-        let intended = Intended::of(admin, left).await;
+        let intended = IntendedReplicas::of(admin, left).await;
         intended.is_ok_and(|intended| left.iter().any(|change| intended.replicas(change) == Some(number)))
     }
 }
@@ -200,12 +202,12 @@ fn catches_up(change: &ReplicaMove, now: &PartitionDescription, down: &BTreeSet<
 }
 
 /// How many replicas partitions should have.
-struct Intended(BTreeMap<String, Vec<u32>>);
+struct IntendedReplicas(BTreeMap<String, Vec<u32>>);
 
-impl Intended {
-    async fn of(admin: &Admin, moves: &[&ReplicaMove]) -> Result<Intended, Failure> {
+impl IntendedReplicas {
+    async fn of(admin: &Admin, moves: &[&ReplicaMove]) -> Result<IntendedReplicas, Failure> {
         let topics: BTreeSet<&str> = moves.iter().map(|change| &*change.partition.topic).collect();
-        Ok(Intended(admin.intended_replicas(&topics.into_iter().collect::<Vec<_>>()).await?))
+        Ok(IntendedReplicas(admin.intended_replicas(&topics.into_iter().collect::<Vec<_>>()).await?))
     }
 
     fn replicas(&self, change: &ReplicaMove) -> Option<usize> {
@@ -221,7 +223,7 @@ pub async fn losing_replicas(admin: &Admin, moves: &[ReplicaMove]) -> Result<usi
     if shorter.is_empty() {
         return Ok(0);
     }
-    let intended = Intended::of(admin, &shorter).await?;
+    let intended = IntendedReplicas::of(admin, &shorter).await?;
     let loses =
         |change: &&&ReplicaMove| intended.replicas(change).is_none_or(|wanted| change.to.len() < wanted);
     Ok(shorter.iter().filter(loses).count())
@@ -358,7 +360,7 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
             steps.end();
             return Ok(0);
         }
-        // Before that, the node that answers may not have received the latest metadata yet.
+        // Before that, the node that responds may not have received the latest metadata yet.
         if left.is_empty() && looks >= STANDSTILL {
             steps.end();
             return Err(not_visible(&count(moves_left, "partition")));

@@ -9,7 +9,7 @@ use crate::descriptors::raise_limit;
 use crate::exit::{Exit, Failure};
 use cgroup::{Limit, Limits};
 use std::path::Path;
-use strandline_node::config::{Loaded, NodeConfig, Origin, key};
+use strandline_node::config::{LoadedConfig, NodeConfig, Origin, key};
 use strandline_node::descriptors::{LIMIT_MIN, connections};
 
 const MIB: u64 = 1 << 20;
@@ -22,7 +22,7 @@ const RAISE_FILES: &str = "raise the hard limit: `ulimit -Hn 524288` as root bef
     systemd unit, or `--ulimit nofile=524288` in Docker";
 
 /// A key whose default is at most a part of the memory.
-struct Share {
+struct MemoryShare {
     key: &'static str,
     /// The value is the memory divided by this.
     divisor: u64,
@@ -32,12 +32,12 @@ struct Share {
     least: fn(&NodeConfig) -> u64,
 }
 
-const fn share(key: &'static str, divisor: u64, uses: u64, least: fn(&NodeConfig) -> u64) -> Share {
-    Share { key, divisor, uses, least }
+const fn share(key: &'static str, divisor: u64, uses: u64, least: fn(&NodeConfig) -> u64) -> MemoryShare {
+    MemoryShare { key, divisor, uses, least }
 }
 
 /// Together a third of the memory. The rest is for metadata, connections, copies and the page cache.
-const SHARES: &[Share] = &[
+const SHARES: &[MemoryShare] = &[
     share("tail.cache.bytes", 32, 1, |_| MIB),
     // Kafka clients and those of the SDK have it each.
     share("queued.max.request.bytes", 16, 2, |_| MIB),
@@ -56,13 +56,13 @@ const SHARES: &[Share] = &[
 /// The defaults that were changed to fit the limits, and the reasons.
 #[derive(Debug, Default)]
 pub struct Budgets {
-    chosen: Vec<Choice>,
+    chosen: Vec<FittedDefault>,
     /// Reasons why the process may still run out of memory.
     pub warnings: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Choice {
+struct FittedDefault {
     key: &'static str,
     value: u64,
     /// The limit and its source.
@@ -74,7 +74,7 @@ impl Budgets {
     ///
     /// # Errors
     /// Too few files may be opened: the node would have to end in the middle of its work.
-    pub fn fit_node(loaded: &mut Loaded) -> Result<Budgets, Failure> {
+    pub fn fit_node(loaded: &mut LoadedConfig) -> Result<Budgets, Failure> {
         let given = loaded.clone();
         let is_set = |key: &str| *given.origin(key) != Origin::Default;
         let limits = limits(&loaded.config);
@@ -140,7 +140,7 @@ impl Budgets {
     fn choose(&mut self, config: &mut NodeConfig, name: &'static str, value: u64, reason: &str) {
         let key = key(name).expect("the key has a value");
         key.set(config, &value.to_string()).expect("the least values are in the range of their keys");
-        self.chosen.push(Choice { key: name, value, reason: reason.to_owned() });
+        self.chosen.push(FittedDefault { key: name, value, reason: reason.to_owned() });
     }
 
     /// Describes where the value of a key comes from, if it follows a limit.
@@ -152,7 +152,7 @@ impl Budgets {
     /// Logs one line for each limit that has changed a default, and the warnings.
     pub fn log(&self) {
         for choices in self.chosen.chunk_by(|one, next| one.reason == next.reason) {
-            let values = choices.iter().map(|Choice { key, value, .. }| {
+            let values = choices.iter().map(|FittedDefault { key, value, .. }| {
                 if value.is_multiple_of(MIB) {
                     format!("{key}={}MiB", value / MIB)
                 } else {
@@ -210,7 +210,7 @@ fn too_little(memory: &Limit, config: &NodeConfig, is_set: &dyn Fn(&str) -> bool
             "{has}, but a node needs {needs} and may be killed under load; raise the limit"
         ));
     }
-    let used = |share: &Share| get(config, share.key).saturating_mul(share.uses);
+    let used = |share: &MemoryShare| get(config, share.key).saturating_mul(share.uses);
     let total = SHARES.iter().map(used).fold(0, u64::saturating_add);
     if total <= memory.amount / 4 * 3 {
         return None;

@@ -84,7 +84,7 @@ fn subscriber(
         LogFormat::Text => lines.with_ansi(wants_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    // Only `audit.log` decides about audit lines, or the right to change the level would allow to act unseen.
+    // Only `audit.log` decides about audit lines, or the permission to change the level would allow to act unseen.
     let audit = Targets::new().with_target("audit", Level::INFO);
     let log =
         tracing_subscriber::registry().with(lines.with_filter(FilterExt::<Registry>::or(filter, audit)));

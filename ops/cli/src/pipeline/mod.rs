@@ -74,7 +74,7 @@ pub struct PipelineRules {
 }
 
 /// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
-/// defaults: the right to write events is enough to produce them.
+/// defaults: the permission to write events is enough to produce them.
 pub async fn pipeline_rules(
     client: &Client,
     events: &TopicDescription,

@@ -1,15 +1,15 @@
 //! Commands and routes name the owner of a bottleneck only to callers who may see it.
 
-use super::Secured;
-use super::doors::{http_as, kafka_login};
+use super::SecuredNode;
+use super::protocols::{http_as, kafka_login};
 use crate::common::assert_says;
 use serde_json::{Value, json};
 use std::io::Read;
 use strandline_client::Record;
 
 /// Starts a node on which alice and bob may use the topic `orders` and the group `billing`.
-fn start() -> Secured {
-    let cluster = Secured::start_with(|_| vec!["--max-connections=20".to_owned()]);
+fn start() -> SecuredNode {
+    let cluster = SecuredNode::start_with(|_| vec!["--max-connections=20".to_owned()]);
     cluster.admin(&["topic", "create", "orders"]);
     cluster.admin(&["group", "reset", "billing", "--topic", "orders", "--to", "earliest", "--create"]);
     for user in ["alice", "bob"] {

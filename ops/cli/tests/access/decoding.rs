@@ -1,13 +1,13 @@
 //! A gateway decodes and encodes records only with schemas that its caller may read.
 
-use super::doors::http_as;
-use super::{ADMIN_PASSWORD, Secured};
+use super::protocols::http_as;
+use super::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{wait_for, wait_within};
 use serde_json::json;
 
 #[test]
 fn a_schema_that_one_caller_has_used_stays_hidden_from_the_others() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "mixed", "--partitions", "1"]);
     let records = "/v1/topics/mixed/records";
     let admin = |method, path, body: &str| http_as(&cluster, "admin", ADMIN_PASSWORD, method, path, body);

@@ -1,15 +1,15 @@
 //! Gateways ask the cluster what it demands of their callers.
 
-use super::doors::http_as;
-use super::{ADMIN_PASSWORD, Secured};
+use super::protocols::http_as;
+use super::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, http, wait_for};
 use strandline_client::{NewTopic, OffsetSpec, ReadOptions, Reason, TopicPartition};
 
 const DEMANDS: [&str; 4] = ["--client-authentication", "required", "--authorizer-enable", "true"];
 
 #[test]
-fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
-    let cluster = Secured::start();
+fn a_gateway_does_not_lend_its_own_permissions_whatever_its_flags_say() {
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "secret"]);
     let gateway = cluster.gateway();
     for path in ["/v1/topics", "/v1/topics/secret/records", "/v1/cluster"] {
@@ -44,7 +44,7 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_for_a_caller_may_do_only_what_both_the_caller_and_the_gateway_may() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let admin = cluster.client("admin", ADMIN_PASSWORD).connect().await.unwrap().admin();
     for topic in ["both", "of-web", "of-ann"] {
         admin.create_topic(NewTopic::new(topic).partitions(1)).await.unwrap();
@@ -82,7 +82,7 @@ async fn a_call_for_a_caller_may_do_only_what_both_the_caller_and_the_gateway_ma
 
 #[test]
 fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.add_user("bob", "x");
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "events", "--allow", "write"]);
     let write = || http_as(&cluster, "bob", "x", "POST", "/produce", r#"{"value":1}"#);
@@ -107,7 +107,7 @@ fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
 
 #[test]
 fn a_session_writes_only_from_the_gateways_pages_and_other_callers_from_anywhere() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let address = cluster.http();
     let form = format!("user=admin&password={}", ADMIN_PASSWORD.replace(' ', "+"));
     let mut cookie = None;
@@ -158,8 +158,8 @@ fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);
     let serves = |path: &str| {
-        let response = || http::try_request(&address, "GET", path, &[], "");
-        wait_for(path, || answer().is_ok_and(|response| response.status == 200));
+        let probe = || http::try_request(&address, "GET", path, &[], "");
+        wait_for(path, || probe().is_ok_and(|response| response.status == 200));
     };
     let node = Node::start(&first);
     serves("/metrics");
@@ -187,7 +187,7 @@ fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
         wait_for("the open cluster to answer", || status(gateway) == 200);
     }
 
-    // The second node serves strangers on, and would allow everything to everybody.
+    // The second node still serves unauthenticated clients, and would allow everything to everybody.
     node.stop();
     let _node = Node::start(&first.with(&DEMANDS));
     wait_for("the node's gateway to demand a login", || status(&address) == 401);

@@ -1,14 +1,14 @@
-//! The rights to see, try and change the rules of the ingest pipeline.
+//! The permissions to see, try and change the rules of the ingest pipeline.
 
-use super::doors::{http_as, http_at};
-use super::{ADMIN_PASSWORD, Secured};
+use super::protocols::{http_as, http_at};
+use super::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Gateway, assert_says, http, wait_for};
 use crate::ingest_rules::{event, file, naming};
 use serde_json::json;
 
 #[test]
-fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
-    let cluster = Secured::start();
+fn the_rules_have_their_own_permissions_and_a_gateway_without_them_keeps_its_file() {
+    let cluster = SecuredNode::start();
     let allow = |user: &str, topic: &str, operations: &str| {
         cluster.admin(&["acl", "add", "--user", user, "--topic", topic, "--allow", operations]);
     };
@@ -40,7 +40,7 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
     cluster.refuses("viewer", "x", &["ingest", "rules", "revert", "0"], 6, &["ingest.rules"]);
     cluster.refuses("operator", "x", &["ingest", "rules", "show"], 6, &["ingest.rules"]);
 
-    // The user of this gateway has the rights that an older release needed.
+    // The user of this gateway has the permissions that an older release needed.
     cluster.admin(&["acl", "add", "--user", "web", "--cluster", "--allow", "cluster-action,describe"]);
     ["ingest.events", "ingest.rejected", "ingest.dlq"]
         .into_iter()

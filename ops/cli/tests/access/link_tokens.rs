@@ -1,7 +1,7 @@
 //! Links that log in to the other cluster's Kafka listener with OAUTHBEARER.
 
 use super::tokens::{self, Provider};
-use super::{ADMIN_PASSWORD, Secured};
+use super::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Dev, run_with_input, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +16,7 @@ use strandline_client::links::{LinkSasl, LinkSettings};
 const SECRET: &str = "the-client-secret";
 
 /// Starts a cluster with one record in `orders`. Returns it with its Kafka address and a token that it accepts.
-fn old_cluster() -> (Secured, String, String) {
+fn old_cluster() -> (SecuredNode, String, String) {
     let provider = Provider::new();
     let old = tokens::start(&provider, &[]);
     old.admin(&["topic", "create", "orders", "--partitions", "1"]);
@@ -49,14 +49,14 @@ fn token_endpoint(token: String, ca_file: &Path) -> String {
         for stream in listener.incoming().flatten() {
             let tls = ServerConnection::new(config.clone()).expect("TLS");
             let token = token.clone();
-            std::thread::spawn(move || answer(BufReader::new(StreamOwned::new(tls, stream)), &token));
+            std::thread::spawn(move || respond(BufReader::new(StreamOwned::new(tls, stream)), &token));
         }
     });
     url
 }
 
-/// Answers one request, with the token only if it is the client credentials grant of the client `mover`.
-fn answer(mut stream: BufReader<impl Read + Write>, token: &str) -> io::Result<()> {
+/// Responds to one request, with the token only if it is the client credentials grant of the client `mover`.
+fn respond(mut stream: BufReader<impl Read + Write>, token: &str) -> io::Result<()> {
     let mut head = String::new();
     while stream.read_line(&mut head)? > "\r\n".len() {}
     let header = |name: &str| {

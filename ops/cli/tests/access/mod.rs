@@ -8,21 +8,21 @@ use strandline_client::{ClientBuilder, Credentials, ErrorCode, ErrorKind, Record
 
 mod bottlenecks;
 mod decoding;
-mod doors;
 mod gateways;
 mod ingest_rules;
 mod link_tokens;
+mod protocols;
 mod quotas;
 mod table;
 mod tokens;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Time after which a removed right must have no effect. Gateways remember rights for a second.
+/// Time after which a removed permission must have no effect. Gateways remember permissions for a second.
 const REVOKED_WITHIN: Duration = Duration::from_secs(30);
 pub const ADMIN_PASSWORD: &str = "correct horse";
 
 /// One node whose clients must log in, and which enforces access rules.
-pub struct Secured {
+pub struct SecuredNode {
     node: Node,
     directory: tempfile::TempDir,
     grpc: u16,
@@ -30,13 +30,13 @@ pub struct Secured {
     http: u16,
 }
 
-impl Secured {
-    pub fn start() -> Secured {
-        Secured::start_with(|_| Vec::new())
+impl SecuredNode {
+    pub fn start() -> SecuredNode {
+        SecuredNode::start_with(|_| Vec::new())
     }
 
     /// Starts the node with more flags. They may name files in the directory that `more` gets.
-    pub fn start_with(more: impl FnOnce(&Path) -> Vec<String>) -> Secured {
+    pub fn start_with(more: impl FnOnce(&Path) -> Vec<String>) -> SecuredNode {
         let directory = crate::common::tempdir().expect("a directory");
         let password = directory.path().join("admin.password");
         std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
@@ -61,7 +61,7 @@ impl Secured {
             &password.display().to_string(),
         ]);
         let grpc = flags.grpc;
-        let secured = Secured { node: Node::start(&flags), directory, grpc, kafka, http };
+        let secured = SecuredNode { node: Node::start(&flags), directory, grpc, kafka, http };
         flags.wait_listening();
         wait_for("the administrator to log in", || {
             secured.run_as("admin", ADMIN_PASSWORD, &["topic", "list"]).status.success()
@@ -143,7 +143,7 @@ impl Secured {
 
 #[test]
 fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "orders"]);
     cluster.admin(&["topic", "create", "secret"]);
     cluster.add_user("alice", "a secret");
@@ -205,11 +205,11 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
 
 #[test]
 fn commands_say_what_hidden_topics_keep_from_them_and_refuse_rules_without_an_effect() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "orders", "--partitions", "3"]);
-    for (user, right) in [("bob", "describe"), ("carol", "alter")] {
+    for (user, permission) in [("bob", "describe"), ("carol", "alter")] {
         cluster.add_user(user, "x");
-        cluster.admin(&["acl", "add", "--user", user, "--cluster", "--allow", right]);
+        cluster.admin(&["acl", "add", "--user", user, "--cluster", "--allow", permission]);
     }
     let page = cluster.ok_as("bob", "x", &["cluster", "doctor", "--ignore", "topics-with-one-replica"]);
     assert!(page.contains("Not examined: topics: this user may not describe 3 of 3 partitions"), "{page}");
@@ -229,7 +229,7 @@ fn commands_say_what_hidden_topics_keep_from_them_and_refuse_rules_without_an_ef
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "load", "--partitions", "3"]);
     for user in ["alice", "bob"] {
         cluster.add_user(user, "x");
@@ -290,7 +290,7 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
 
 #[test]
 fn the_load_generator_logs_in_at_the_kafka_listener() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let brokers = format!("127.0.0.1:{}", cluster.kafka);
     let load =
         ["bench", "load", "--via", "kafka", "--brokers", &brokers, "--rate", "50", "--duration", "500ms"];
@@ -301,7 +301,7 @@ fn the_load_generator_logs_in_at_the_kafka_listener() {
 
 #[test]
 fn removing_a_user_opens_no_topic_to_everybody() {
-    let cluster = Secured::start_with(|_| vec!["--allow-everyone-if-no-acl-found=true".to_owned()]);
+    let cluster = SecuredNode::start_with(|_| vec!["--allow-everyone-if-no-acl-found=true".to_owned()]);
     for user in ["alice", "bob"] {
         cluster.add_user(user, "x");
         cluster.admin(&["acl", "add", "--user", user, "--topic", "shared", "--allow", "read"]);
@@ -331,7 +331,7 @@ fn removing_a_user_opens_no_topic_to_everybody() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_learns_the_intended_replicas_of_the_topics_that_it_may_describe() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     for topic in ["orders", "secret"] {
         cluster.admin(&["topic", "create", topic]);
     }
@@ -346,7 +346,7 @@ async fn a_user_learns_the_intended_replicas_of_the_topics_that_it_may_describe(
 
 #[test]
 fn a_team_gets_what_it_may_see_of_a_topic_and_learns_that_there_may_be_more() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "orders", "--partitions", "1"]);
     cluster.add_user("team", "x");
     cluster.admin(&["acl", "add", "--user", "team", "--topic", "orders", "--allow", "read,delete"]);
@@ -359,7 +359,7 @@ fn a_team_gets_what_it_may_see_of_a_topic_and_learns_that_there_may_be_more() {
 
 #[test]
 fn a_generated_password_works_from_a_file_or_a_variable_beside_the_client_file_of_another_user() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let printed = cluster.admin(&["user", "add", "billing", "--generate"]);
     let password_file = cluster.directory.path().join("billing.password");
     std::fs::write(&password_file, &printed).expect("it is written");

@@ -1,6 +1,6 @@
 //! Quotas of a user, as the SDK and HTTP clients notice them.
 
-use super::{ADMIN_PASSWORD, Secured, doors};
+use super::{ADMIN_PASSWORD, SecuredNode, protocols};
 use crate::common::{Node, NodeFlags, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::json;
@@ -12,7 +12,7 @@ const RATE: u64 = 500_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_over_its_quota_is_slowed_down_without_errors() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "events", "--partitions", "1"]);
     cluster.add_user("alice", "x");
     cluster.admin(&["acl", "add", "--user", "alice", "--topic", "events", "--allow", "read,write"]);
@@ -40,7 +40,7 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
 
     // HTTP has the same account.
     let http = |user, password, method, path: &str, body: &str| {
-        let response = doors::http_as(&cluster, user, password, method, path, body);
+        let response = protocols::http_as(&cluster, user, password, method, path, body);
         assert_eq!(response.status, 200, "{method} {path}: {response:?}");
         response.body
     };
@@ -72,7 +72,7 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
     // A write counts even if it fails, and nobody is served while a long debt lasts.
     let quota = Quota { limits: [("producer_byte_rate".to_owned(), 1000)].into(), ..quota };
     let write =
-        |body: &str| doors::http_as(&cluster, "alice", "x", "POST", "/v1/topics/events/records", body);
+        |body: &str| protocols::http_as(&cluster, "alice", "x", "POST", "/v1/topics/events/records", body);
     write(r#"{"value":"this waits for the last debt"}"#).expect(200);
     admin.admin().set_quota(&quota).await.expect("it is valid");
     write(&large[..200_000]).expect(400);
@@ -112,9 +112,9 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
 
 #[test]
 fn the_command_and_the_routes_manage_the_same_quotas() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let quota = |line: &str| cluster.admin(&Vec::from_iter(["quota"].into_iter().chain(line.split(' '))));
-    let call = |method, path, body| doors::http_as(&cluster, "admin", ADMIN_PASSWORD, method, path, body);
+    let call = |method, path, body| protocols::http_as(&cluster, "admin", ADMIN_PASSWORD, method, path, body);
     quota("set --user ann --producer-byte-rate 1MB");
     let both = quota("set --user ann --consumer-byte-rate 5MB/s");
     assert_eq!(both, "user ann may write 1.00 MB/s and read 5.00 MB/s at each node\n");

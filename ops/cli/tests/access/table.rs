@@ -1,8 +1,8 @@
-//! Every operation through every listener with every single right: what the right allows is served, everything
-//! else is refused, and the listeners agree.
+//! Every operation through every listener with every single permission: what the permission allows is served,
+//! everything else is refused, and the listeners agree.
 
-use super::doors::{self, GROUP, Outcome, TOPIC};
-use super::{ADMIN_PASSWORD, Secured};
+use super::protocols::{self, GROUP, Outcome, TOPIC};
+use super::{ADMIN_PASSWORD, SecuredNode};
 use strandline_client::AclOperation::{self, *};
 use strandline_client::{AclResource, AclRule};
 
@@ -34,7 +34,7 @@ pub enum Operation {
     ListLinks,
 }
 
-/// Operations and the right that each needs, on its topic, its group or the cluster. Kafka's documentation has
+/// Operations and the permission that each needs, on its topic, its group or the cluster. Kafka's documentation has
 /// the same table.
 const NEEDS: [(Operation, AclOperation); 23] = [
     (Operation::Produce, Write),
@@ -62,7 +62,7 @@ const NEEDS: [(Operation, AclOperation); 23] = [
     (Operation::ListLinks, Describe),
 ];
 
-/// Whether the right `needed` on the cluster is enough, without one on a topic or group.
+/// Whether the permission `needed` on the cluster is enough, without one on a topic or group.
 fn is_on_cluster(operation: Operation) -> bool {
     use Operation::*;
     matches!(
@@ -81,7 +81,7 @@ fn is_on_cluster(operation: Operation) -> bool {
     )
 }
 
-/// Whether the right `has` includes the right `needed`.
+/// Whether the permission `has` includes the permission `needed`.
 fn includes(has: AclOperation, needed: AclOperation) -> bool {
     has == All
         || has == needed
@@ -90,8 +90,8 @@ fn includes(has: AclOperation, needed: AclOperation) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_right_allows_the_same_through_every_listener() {
-    let cluster = Secured::start();
+async fn each_permission_allows_the_same_through_every_listener() {
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", TOPIC]);
     cluster.admin(&["group", "reset", GROUP, "--topic", TOPIC, "--to", "earliest", "--create"]);
     let admin =
@@ -99,38 +99,40 @@ async fn each_right_allows_the_same_through_every_listener() {
     let alone = cluster.gateway();
     let mut wrong = Vec::new();
     let mut cells = 0;
-    let rights = AclOperation::ALL.iter().flat_map(|right| [(*right, true), (*right, false)]);
-    for (right, on_everything) in rights {
-        // A user with this right on everything or on the cluster alone, and no other.
-        let user = format!("only-{right}{}", if on_everything { "" } else { "-on-cluster" });
+    let permissions =
+        AclOperation::ALL.iter().flat_map(|permission| [(*permission, true), (*permission, false)]);
+    for (permission, on_everything) in permissions {
+        // A user with this permission on everything or on the cluster alone, and no other.
+        let user = format!("only-{permission}{}", if on_everything { "" } else { "-on-cluster" });
         admin.add_user(&user, "x").await.expect("it is new");
-        let mut rules = vec![AclRule::allow_cluster(&user, right)];
+        let mut rules = vec![AclRule::allow_cluster(&user, permission)];
         if on_everything {
             let kinds = [AclResource::Topic, AclResource::Group];
-            rules.extend(kinds.map(|kind| AclRule::allow(&user, right, kind, "*")));
+            rules.extend(kinds.map(|kind| AclRule::allow(&user, permission, kind, "*")));
         }
         admin.add_acls(&rules).await.expect("they are valid");
 
         let client = cluster.client(&user, "x").connect().await.expect("the password is right");
-        let wire = doors::kafka_login(&cluster, &user, "x").await;
+        let wire = protocols::kafka_login(&cluster, &user, "x").await;
         for (operation, needed) in NEEDS {
-            let is_allowed = includes(right, needed) && (on_everything || is_on_cluster(operation));
-            let http =
-                |gateway: &str| tokio::task::block_in_place(|| doors::http(gateway, &user, "x", operation));
-            for (door, outcome) in [
-                ("gRPC", doors::grpc(&client, operation).await),
-                ("Kafka", doors::kafka(&wire, operation).await),
+            let is_allowed = includes(permission, needed) && (on_everything || is_on_cluster(operation));
+            let http = |gateway: &str| {
+                tokio::task::block_in_place(|| protocols::http(gateway, &user, "x", operation))
+            };
+            for (protocol, outcome) in [
+                ("gRPC", protocols::grpc(&client, operation).await),
+                ("Kafka", protocols::kafka(&wire, operation).await),
                 ("HTTP", http(&cluster.http())),
                 ("a separate gateway", http(&alone.address)),
             ] {
                 cells += usize::from(outcome != Outcome::Absent);
-                // These requests name the topic by its id, which only a right on the topic reveals.
+                // These requests name the topic by its id, which only a permission on the topic reveals.
                 let hidden = !on_everything
-                    && door == "gRPC"
+                    && protocol == "gRPC"
                     && matches!(operation, Operation::ElectLeader | Operation::Reassign);
                 let expected = if is_allowed && !hidden { Outcome::Served } else { Outcome::Denied };
                 if outcome != expected && outcome != Outcome::Absent {
-                    wrong.push(format!("{operation:?} over {door} as {user}: {outcome:?}"));
+                    wrong.push(format!("{operation:?} over {protocol} as {user}: {outcome:?}"));
                 }
             }
         }

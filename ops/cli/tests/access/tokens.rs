@@ -1,6 +1,6 @@
 //! Logins with tokens of an identity provider, which end while a program runs.
 
-use super::{ADMIN_PASSWORD, LIMIT, Secured, doors};
+use super::{ADMIN_PASSWORD, LIMIT, SecuredNode, protocols};
 use crate::common::{free_ports, http, wait_for};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
@@ -56,8 +56,8 @@ fn now() -> u64 {
 }
 
 /// Starts a node that accepts the provider's tokens.
-pub(super) fn start(provider: &Provider, more: &[&str]) -> Secured {
-    Secured::start_with(|directory| {
+pub(super) fn start(provider: &Provider, more: &[&str]) -> SecuredNode {
+    SecuredNode::start_with(|directory| {
         let keys = directory.join("jwks.json");
         std::fs::write(&keys, provider.jwks()).expect("it is written");
         let keys = format!("--sasl-oauthbearer-jwks-endpoint-url={}", keys.display());
@@ -71,7 +71,7 @@ pub(super) fn start(provider: &Provider, more: &[&str]) -> Secured {
 }
 
 /// Connects with a short-lived token, and again with a new one if it has expired before the node checks it.
-async fn connect_in_time(cluster: &Secured, credentials: impl Fn() -> Credentials) -> Client {
+async fn connect_in_time(cluster: &SecuredNode, credentials: impl Fn() -> Credentials) -> Client {
     let begun = Instant::now();
     loop {
         match crate::common::client_builder()
@@ -172,7 +172,7 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_in_the_address_of_the_keys_is_neither_logged_nor_described() {
-    let cluster = Secured::start_with(|_| {
+    let cluster = SecuredNode::start_with(|_| {
         vec![
             format!(
                 "--sasl-oauthbearer-jwks-endpoint-url=https://me:hunter2@127.0.0.1:{}/keys",
@@ -184,10 +184,10 @@ async fn a_password_in_the_address_of_the_keys_is_neither_logged_nor_described()
     });
     wait_for("the warning", || cluster.log().contains("cannot read the keys for tokens"));
     assert!(!cluster.log().contains("hunter2"), "{}", cluster.log());
-    let wire = doors::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
+    let wire = protocols::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
     let broker = DescribeConfigsResource::default().with_resource_type(4).with_resource_name("1".into());
     let request =
         DescribeConfigsRequest::default().with_resources(vec![broker.with_configuration_keys(None)]);
-    let described = format!("{:?}", wire.call(4, &request, doors::DEADLINE).await.expect("an answer"));
+    let described = format!("{:?}", wire.call(4, &request, protocols::DEADLINE).await.expect("an answer"));
     assert!(described.contains("jwks.endpoint.url") && !described.contains("hunter2"), "{described}");
 }

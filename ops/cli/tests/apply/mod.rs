@@ -1,6 +1,6 @@
 //! `strandline apply`, `export` and `dev --apply`.
 
-use crate::common::{Cli, Dev, Single, assert_says, run_with_input};
+use crate::common::{Cli, Dev, SingleNode, assert_says, run_with_input};
 
 const EVERYTHING: &str = include_str!("everything.yaml");
 const VARIABLE: &str = "PASSWORD_SHOP_BILLING";
@@ -20,7 +20,7 @@ fn apply(cli: &Cli, text: &str, flags: &[&str], code: i32) -> String {
 #[test]
 fn an_export_of_every_kind_of_object_gives_an_empty_cluster_the_same_objects() {
     // The node stores this default with each topic, which must not count as a difference.
-    let source = Single::start(&["--min-insync-replicas", "1"]);
+    let source = SingleNode::start(&["--min-insync-replicas", "1"]);
     let cli = &source.cli;
     // An interrupted run has left a part.
     cli.ok(&["topic", "create", "shop.mail"]);
@@ -58,7 +58,7 @@ fn an_export_of_every_kind_of_object_gives_an_empty_cluster_the_same_objects() {
 
 #[test]
 fn a_file_changes_and_deletes_only_what_it_may() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cli = &single.cli;
     apply(cli, EVERYTHING, &[], 0);
     cli.ok(&["topic", "create", "other"]);

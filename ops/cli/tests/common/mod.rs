@@ -357,22 +357,22 @@ impl Gateway {
 }
 
 /// A cluster of one node.
-pub struct Single {
+pub struct SingleNode {
     node: Option<Node>,
     pub flags: NodeFlags,
     pub cli: Cli,
     pub dir: tempfile::TempDir,
 }
 
-impl Single {
-    pub fn start(flags: &[&str]) -> Single {
-        Single::start_in(tempdir().expect("a temporary directory"), flags)
+impl SingleNode {
+    pub fn start(flags: &[&str]) -> SingleNode {
+        SingleNode::start_in(tempdir().expect("a temporary directory"), flags)
     }
 
-    pub fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> Single {
+    pub fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> SingleNode {
         let [flags] = NodeFlags::cluster(dir.path(), flags);
         let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags.grpc) };
-        let mut single = Single { node: None, flags, cli, dir };
+        let mut single = SingleNode { node: None, flags, cli, dir };
         single.start_again();
         single
     }

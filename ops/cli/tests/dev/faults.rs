@@ -17,25 +17,25 @@ use strandline_record::{BatchBuilder, Compression};
 const ROUTE: &str = "/v1/faults";
 /// Version of Kafka's requests.
 const VERSION: i16 = 9;
-/// Time for which a node that must not answer is given the chance.
+/// Time for which a node that must not respond is given the chance.
 const SILENCE: Duration = Duration::from_millis(300);
 
-struct Faulty {
+struct FaultyCluster {
     dev: Dev,
     nodes: u16,
     route: String,
 }
 
-impl Faulty {
-    fn start(nodes: u16, flags: &[&str]) -> Faulty {
+impl FaultyCluster {
+    fn start(nodes: u16, flags: &[&str]) -> FaultyCluster {
         let port = free_ports(1).to_string();
         let dev = Dev::start_with(nodes, &[&["--faults", "--faults-port", &port], flags].concat());
-        Faulty { dev, nodes, route: format!("127.0.0.1:{port}") }
+        FaultyCluster { dev, nodes, route: format!("127.0.0.1:{port}") }
     }
 
     /// A cluster with one record in the topic `orders`.
-    fn with_orders(nodes: u16) -> Faulty {
-        let cluster = Faulty::start(nodes, &[]);
+    fn with_orders(nodes: u16) -> FaultyCluster {
+        let cluster = FaultyCluster::start(nodes, &[]);
         cluster.dev.ok(&["topic", "create", "orders", "--partitions", "1"]);
         cluster.dev.cli().produce_ok(&["orders"], "before\n");
         cluster
@@ -79,7 +79,7 @@ impl Faulty {
         Ok(stream)
     }
 
-    fn answers_http(&self, node: u16) -> bool {
+    fn responds_to_http(&self, node: u16) -> bool {
         let mut stream = TcpStream::connect(self.dev.http(node)).unwrap();
         stream.set_read_timeout(Some(SILENCE)).unwrap();
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
@@ -89,7 +89,7 @@ impl Faulty {
     /// Heals all, which must leave every replica in sync at once.
     fn heal(&self) {
         assert_eq!(self.fault("heal")["in_sync"], true);
-        // Also waits for the node that answers to be up to date.
+        // Also waits for the node that responds to be up to date.
         assert_eq!(self.dev.cli().json(&["cluster", "status"])["under_replicated"], 0);
     }
 }
@@ -122,7 +122,7 @@ fn call<Q: Request>(stream: &mut TcpStream, request: &Q) -> std::io::Result<Q::R
 
 #[test]
 fn a_killed_node_stays_down_until_it_is_healed() {
-    let cluster = Faulty::with_orders(3);
+    let cluster = FaultyCluster::with_orders(3);
     let leader = cluster.orders()["leader"].clone();
     let first = cluster.hit("kill the leader of orders-0");
     assert_eq!(leader, first);
@@ -141,25 +141,25 @@ fn a_killed_node_stays_down_until_it_is_healed() {
 }
 
 #[test]
-fn a_frozen_coordinator_answers_nothing_and_is_replaced() {
-    let cluster = Faulty::with_orders(3);
+fn a_frozen_coordinator_does_not_respond_and_is_replaced() {
+    let cluster = FaultyCluster::with_orders(3);
     cluster.dev.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "earliest", "--create"]);
     let coordinator = cluster.dev.cli().json(&["group", "describe", "billing"])["coordinator"].clone();
     let frozen = cluster.hit("freeze the coordinator of billing");
     assert_eq!(coordinator, frozen);
     let pid = cluster.dev.pid(frozen).unwrap();
     assert_eq!(process_state(pid), Some('T'));
-    assert!(!cluster.answers_http(frozen));
+    assert!(!cluster.responds_to_http(frozen));
     assert_ne!(cluster.hit("slow the coordinator of billing --delay 1ms"), frozen);
     cluster.heal();
     assert_eq!(cluster.dev.pid(frozen), Some(pid));
-    wait_for("the node to answer", || cluster.answers_http(frozen));
+    wait_for("the node to answer", || cluster.responds_to_http(frozen));
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
 fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
-    let cluster = Faulty::with_orders(3);
+    let cluster = FaultyCluster::with_orders(3);
     let isolated = cluster.hit("isolate leader of orders-0");
     assert_ne!(produce(&mut cluster.kafka(isolated).unwrap(), "orders", "alone", 500).unwrap(), 0);
     cluster.fault(&format!("isolate {isolated} --wait"));
@@ -176,7 +176,7 @@ fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
     assert_eq!(cluster.orders_at(isolated).isr_nodes.len(), 3, "nothing arrives at it");
 
     cluster.fault(&format!("isolate {isolated} --clients"));
-    assert!(!cluster.answers_http(isolated));
+    assert!(!cluster.responds_to_http(isolated));
     cluster.heal();
     assert_eq!(cluster.dev.cli().read("orders"), "before\nafter\n");
 }
@@ -185,7 +185,7 @@ fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
 #[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
 fn commands_and_routes_cover_all_partitions_through_an_isolated_node_or_warn() {
     const UNCONFIRMED: &str = "strandline-unconfirmed-metadata";
-    let cluster = Faulty::with_orders(3);
+    let cluster = FaultyCluster::with_orders(3);
     let through = |node: u16| Cli { bootstrap: format!("127.0.0.1:{}", cluster.dev.grpc_port + node - 1) };
     cluster.fault("isolate 3 --wait");
     // The gateway of the isolated node reaches no other node.
@@ -215,11 +215,11 @@ fn commands_and_routes_cover_all_partitions_through_an_isolated_node_or_warn() {
 
 #[test]
 fn a_slow_node_delays_clients_and_the_writes_that_it_must_copy() {
-    let cluster = Faulty::with_orders(3);
+    let cluster = FaultyCluster::with_orders(3);
     let leader = cluster.orders()["leader"].as_u64().unwrap() as u16;
     let slow = cluster.hit("slow a follower of orders-0 --delay 400ms");
     assert_ne!(slow, leader);
-    assert!(!cluster.answers_http(slow));
+    assert!(!cluster.responds_to_http(slow));
     let began = Instant::now();
     assert_eq!(produce(&mut cluster.kafka(leader).unwrap(), "orders", "late", 60_000).unwrap(), 0);
     assert!(began.elapsed() >= Duration::from_millis(400));
@@ -229,7 +229,7 @@ fn a_slow_node_delays_clients_and_the_writes_that_it_must_copy() {
     let mut waiting = cluster.kafka(slow).unwrap();
     let began = Instant::now();
     let response = std::thread::spawn(move || produce(&mut waiting, "not valid", "", 60_000));
-    assert!(!cluster.answers_http(slow));
+    assert!(!cluster.responds_to_http(slow));
     cluster.heal();
     response.join().unwrap().unwrap();
     assert!(began.elapsed() < Duration::from_secs(60), "a heal releases what was delayed");
@@ -237,7 +237,7 @@ fn a_slow_node_delays_clients_and_the_writes_that_it_must_copy() {
 
 #[test]
 fn the_next_write_is_stored_and_its_response_dropped() {
-    let cluster = Faulty::with_orders(1);
+    let cluster = FaultyCluster::with_orders(1);
     let dropped = || cluster.fault("list")["responses_dropped"].clone();
     let mut kafka = cluster.kafka(1).unwrap();
     assert_eq!(produce(&mut kafka, "orders", "open", 60_000).unwrap(), 0);
@@ -273,7 +273,7 @@ fn the_next_write_is_stored_and_its_response_dropped() {
 
 #[test]
 fn mistakes_and_web_pages_are_refused() {
-    let cluster = Faulty::with_orders(1);
+    let cluster = FaultyCluster::with_orders(1);
     for (words, code, says) in [
         ("kill 4", 3, "there is no node 4; the cluster has 1"),
         ("kill leader of order-0", 3, "cannot find the leader of order-0"),
@@ -309,7 +309,7 @@ fn mistakes_and_web_pages_are_refused() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
 fn a_secured_cluster_takes_faults_only_with_its_token() {
-    let cluster = Faulty::start(3, &["--secure"]);
+    let cluster = FaultyCluster::start(3, &["--secure"]);
     cluster.refuses("kill 1", 6, "faults.token");
     let token = cluster.dev.data_dir().join("client/faults.token");
     let with_token = |words: &str| format!("{words} --token-file {}", token.display());

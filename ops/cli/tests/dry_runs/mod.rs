@@ -19,8 +19,8 @@ fn previews_agree_with_each_other_and_with_the_operation() {
     let run = |line: &str| cli.json(&words(line));
     run("topic create t --partitions 1 --config retention.ms=-1");
     // Six old records and four new ones, with three keys.
-    let now_ms = jiff::Timestamp::now().as_millisecond();
-    let record = |n: i64| json!({ "key": (n % 3).to_string(), "value": n, "timestamp": if n < 6 { 1000 } else { now_ms } });
+    let wall_ms = jiff::Timestamp::now().as_millisecond();
+    let record = |n: i64| json!({ "key": (n % 3).to_string(), "value": n, "timestamp": if n < 6 { 1000 } else { wall_ms } });
     post(&http, "/v1/topics/t/records", &(0..10).map(record).collect::<Value>().to_string()).expect(200);
     run("group reset g --topic t --to 2 --create");
 

@@ -2,7 +2,7 @@
 
 mod uploads;
 
-use crate::common::{Cli, Gateway, Single, assert_says, http, partitions, wait_for};
+use crate::common::{Cli, Gateway, SingleNode, assert_says, http, partitions, wait_for};
 use crate::postgres;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -83,7 +83,7 @@ pub fn wait_until_trimmed(cli: &Cli) {
 
 #[test]
 fn details_expire_sums_stay_and_events_come_back() {
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     let cli = &node.cli;
     let directory = node.dir.path();
     let start = |config: &str| Gateway::start_with(&cli.bootstrap, &["--ingest-config", config]);
@@ -184,7 +184,7 @@ fn details_expire_sums_stay_and_events_come_back() {
 
 #[test]
 fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     let cli = &node.cli;
     let directory = node.dir.path();
     let start = |config: &str| Gateway::start_with(&cli.bootstrap, &["--ingest-config", config]);

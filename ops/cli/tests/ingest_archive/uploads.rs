@@ -11,13 +11,13 @@ fn totals(gateway: &Gateway, tenant: &str) -> String {
     format!("{} {}", group["count"], group["sum"])
 }
 
-fn take_back(gateway: &Gateway, query: &str) -> http::Answer {
+fn take_back(gateway: &Gateway, query: &str) -> http::Response {
     http::request(&gateway.address, "DELETE", &format!("/api/events?{query}"), &[], "")
 }
 
 #[test]
 fn removals_hold_on_every_gateway_and_after_a_backup_and_a_rebuild() {
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     let cli = &node.cli;
     let directory = node.dir.path();
     let file = config(directory, "archive", "jsonl");
@@ -61,7 +61,7 @@ fn removals_hold_on_every_gateway_and_after_a_backup_and_a_rebuild() {
 
     let backup = directory.join("backup").display().to_string();
     cli.ok(&["cluster", "backup", &backup]);
-    let restored = Single::start(&["--ingest-store", "none"]);
+    let restored = SingleNode::start(&["--ingest-store", "none"]);
     restored.cli.ok(&["cluster", "restore", &backup]);
     assert!(is_right(&Gateway::start(&restored.cli.bootstrap)));
     drop(restored);
@@ -79,7 +79,7 @@ fn removals_hold_on_every_gateway_and_after_a_backup_and_a_rebuild() {
 
 #[test]
 fn retries_and_equal_log_lines_count_and_stray_values_are_named() {
-    let node = Single::start(&["--ingest-store", "none"]);
+    let node = SingleNode::start(&["--ingest-store", "none"]);
     // A file is where the archive should be.
     std::fs::write(node.dir.path().join("archive"), "").unwrap();
     let gateway = Gateway::start_with(

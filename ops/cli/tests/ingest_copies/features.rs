@@ -26,19 +26,19 @@ const QUERIES: [(&str, &str); 12] = [
 ];
 
 /// A cluster with a separate gateway.
-struct Site {
+struct Deployment {
     gateway: Gateway,
     cli: Cli,
     _cluster: Dev,
 }
 
-impl Site {
-    fn start(file: &str, store: &str) -> Site {
+impl Deployment {
+    fn start(file: &str, store: &str) -> Deployment {
         let cluster = Dev::start_with(1, &["--", "--ingest-store", "none"]);
         let cli = cluster.cli();
         let gateway =
             Gateway::start_with(&cli.bootstrap, &["--ingest-config", file, "--ingest-store", store]);
-        Site { gateway, cli, _cluster: cluster }
+        Deployment { gateway, cli, _cluster: cluster }
     }
 
     fn get(&self, path: &str) -> Value {
@@ -96,7 +96,7 @@ fn copy_every_feature(new_store: &dyn Fn(&str) -> String) {
     let directory = crate::common::tempdir().unwrap();
     let receiver = Receiver::start(|body| Some(if body["type"] == "event.failed" { 500 } else { 200 }));
     let file = gateway_file(directory.path(), &receiver);
-    let east = Site::start(&file, &new_store("east"));
+    let east = Deployment::start(&file, &new_store("east"));
     archive_events(&east);
     use_other_features(&east, &receiver);
     let original = east.responses();
@@ -104,13 +104,13 @@ fn copy_every_feature(new_store: &dyn Fn(&str) -> String) {
 
     let backup = directory.path().join("backup").display().to_string();
     east.warns_of_archive(&["cluster", "backup", &backup]);
-    let restored = Site::start(&file, &new_store("restored"));
+    let restored = Deployment::start(&file, &new_store("restored"));
     restored.warns_of_archive(&["cluster", "restore", &backup]);
     restored.assert_repeats(&original);
     assert_continues(&restored, &receiver, "restored");
     drop(restored);
 
-    let west = Site::start(&file, &new_store("west"));
+    let west = Deployment::start(&file, &new_store("west"));
     west.warns_of_archive(&["mirror", "start", "--from", &east.cli.bootstrap]);
     west.assert_repeats(&original);
     west.warns_of_archive(&["mirror", "verify"]);
@@ -138,65 +138,74 @@ fn gateway_file(directory: &Path, receiver: &Receiver) -> String {
 }
 
 /// Leaves one event only in the archive, and one in both the archive and the log.
-fn archive_events(site: &Site) {
-    site.send("", "trimmed", "1");
-    site.set_rules("[retention]\ndetails = '1s'");
-    wait_until_trimmed(&site.cli);
-    site.cli.ok(&["group", "reset", "slow", "--topic", "ingest.events", "--to", "earliest", "--create"]);
-    site.send("", "archived", "2");
-    wait_for("the details to expire", || site.get("/api/events")["count"] == 0);
-    site.set_rules("[retention]\ndetails = 'forever'");
-    site.cli.ok(&["ingest", "archive", "restore", "--keep", "1h"]);
-    wait_for("the details to come back", || site.get("/api/events")["count"] == 2);
+fn archive_events(deployment: &Deployment) {
+    deployment.send("", "trimmed", "1");
+    deployment.set_rules("[retention]\ndetails = '1s'");
+    wait_until_trimmed(&deployment.cli);
+    deployment.cli.ok(&[
+        "group",
+        "reset",
+        "slow",
+        "--topic",
+        "ingest.events",
+        "--to",
+        "earliest",
+        "--create",
+    ]);
+    deployment.send("", "archived", "2");
+    wait_for("the details to expire", || deployment.get("/api/events")["count"] == 0);
+    deployment.set_rules("[retention]\ndetails = 'forever'");
+    deployment.cli.ok(&["ingest", "archive", "restore", "--keep", "1h"]);
+    wait_for("the details to come back", || deployment.get("/api/events")["count"] == 2);
 }
 
-fn use_other_features(site: &Site, receiver: &Receiver) {
+fn use_other_features(deployment: &Deployment, receiver: &Receiver) {
     let target = format!("url = 'http://{}/'\nsecret = 's'", receiver.address);
-    produce_raw(&site.cli, "before", r#""amount":4,"net":1000"#);
-    site.set_rules(&format!(
+    produce_raw(&deployment.cli, "before", r#""amount":4,"net":1000"#);
+    deployment.set_rules(&format!(
         "[rules]\namount_fields = ['net', 'amount']\n[tenants.named.acme]\n[tenants.named.erased]\n\
          [[schemas]]\nmetric = 'checked'\nschema = {{ required = ['currency'] }}\n\
          [[webhooks]]\nname = 'accepting'\non = ['rejected']\n{target}\n\
          [[webhooks]]\nname = 'refusing'\non = ['failed']\n{target}"
     ));
-    produce_raw(&site.cli, "after", r#""amount":1000,"net":8"#);
-    site.post("/api/events", "Date,Client,Amount\n2024-02-01,table,16\n2024-02-02,table,32\n");
-    site.send("", "rejected", "many");
-    site.send("", "checked", "64");
-    site.set_rules("schemas = []");
-    site.post("/api/events/resubmit", r#"{"all":true}"#);
+    produce_raw(&deployment.cli, "after", r#""amount":1000,"net":8"#);
+    deployment.post("/api/events", "Date,Client,Amount\n2024-02-01,table,16\n2024-02-02,table,32\n");
+    deployment.send("", "rejected", "many");
+    deployment.send("", "checked", "64");
+    deployment.set_rules("schemas = []");
+    deployment.post("/api/events/resubmit", r#"{"all":true}"#);
 
-    site.send("simulateFailure=true", "redriven", "128");
-    site.cli.ok(&["dlq", "redrive", "--all"]);
-    site.send("simulateFailure=true", "failed", "1000");
-    site.send("", "typo", "1000");
-    send(&site.gateway.address, "DELETE", "/api/events?clientId=typo", "");
-    site.send("tenant=acme", "shop", "5");
-    site.send("tenant=erased", "shop", "7");
-    site.post("/api/tenants/erase", r#"{"tenant":"erased"}"#);
+    deployment.send("simulateFailure=true", "redriven", "128");
+    deployment.cli.ok(&["dlq", "redrive", "--all"]);
+    deployment.send("simulateFailure=true", "failed", "1000");
+    deployment.send("", "typo", "1000");
+    send(&deployment.gateway.address, "DELETE", "/api/events?clientId=typo", "");
+    deployment.send("tenant=acme", "shop", "5");
+    deployment.send("tenant=erased", "shop", "7");
+    deployment.post("/api/tenants/erase", r#"{"tenant":"erased"}"#);
 
-    wait_for("the store", || site.get("/get_status")["lag"] == 0);
-    wait_for_deliveries(site, 2);
+    wait_for("the store", || deployment.get("/get_status")["lag"] == 0);
+    wait_for_deliveries(deployment, 2);
     wait_for("the refused messages", || {
-        site.get("/api/webhooks/refusing/messages")["messages"][1].is_object()
+        deployment.get("/api/webhooks/refusing/messages")["messages"][1].is_object()
     });
 }
 
 /// Waits until the position after this number of delivered messages is saved.
-fn wait_for_deliveries(site: &Site, count: u64) {
+fn wait_for_deliveries(deployment: &Deployment, count: u64) {
     wait_for("the webhook's position", || {
-        site.get("/api/webhooks")["webhooks"][0]["delivered"].as_u64() >= Some(count)
+        deployment.get("/api/webhooks")["webhooks"][0]["delivered"].as_u64() >= Some(count)
     });
 }
 
 /// Checks that a copy takes new events, and neither counts nor reports an old one again.
-fn assert_continues(site: &Site, receiver: &Receiver, name: &str) {
-    assert_eq!(site.send("", "trimmed", "1")["duplicates"], 1);
-    assert_eq!(site.post("/api/events/resubmit", r#"{"all":true}"#)["resubmitted"], 0);
-    site.send("", name, "many");
-    produce_raw(&site.cli, name, r#""amount":1000,"net":256"#);
-    wait_for("the new event", || sum(&site.gateway.address) == 511);
+fn assert_continues(deployment: &Deployment, receiver: &Receiver, name: &str) {
+    assert_eq!(deployment.send("", "trimmed", "1")["duplicates"], 1);
+    assert_eq!(deployment.post("/api/events/resubmit", r#"{"all":true}"#)["resubmitted"], 0);
+    deployment.send("", name, "many");
+    produce_raw(&deployment.cli, name, r#""amount":1000,"net":256"#);
+    wait_for("the new event", || sum(&deployment.gateway.address) == 511);
     wait_for("the new message", || receiver.clients().contains(name));
-    wait_for_deliveries(site, 3);
+    wait_for_deliveries(deployment, 3);
     assert_eq!(receiver.accepted("event.rejected").len(), receiver.clients().len());
 }

@@ -1,10 +1,10 @@
-//! Webhooks with real processes: the manual's section, retries and the dead end, thresholds, a gateway that is killed,
-//! and the rights of tenants. Every URL is that of a receiver which the test has started.
+//! Webhooks with real processes: the manual's section, retries and the dead-letter queue, thresholds, a gateway that is
+//! killed, and the permissions of tenants. Every URL is that of a receiver which the test has started.
 
+mod permissions;
 pub mod receiver;
-mod rights;
 
-use crate::common::{Gateway, Single, http, wait_for};
+use crate::common::{Gateway, SingleNode, http, wait_for};
 use receiver::{Receiver, SECRET};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,8 +56,8 @@ fn state(gateway: &Gateway, name: &str) -> Value {
 }
 
 /// Starts a node without a store, and two gateways.
-fn start(receivers: &[&Receiver], attempts: u32) -> (Single, Vec<Gateway>) {
-    let single = Single::start(&["--ingest-store", "none"]);
+fn start(receivers: &[&Receiver], attempts: u32) -> (SingleNode, Vec<Gateway>) {
+    let single = SingleNode::start(&["--ingest-store", "none"]);
     let file = gateway_file(single.dir.path(), receivers, attempts);
     let gateways = [(); 2].map(|()| Gateway::start_with(&single.cli.bootstrap, &["--ingest-config", &file]));
     (single, gateways.into())
@@ -73,7 +73,7 @@ fn the_manuals_section_works_as_written() {
     let blocks =
         section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a line").1);
     let [file, rules, commands, message] = blocks.collect::<Vec<_>>()[..] else { panic!("four blocks") };
-    let single = Single::start(&["--ingest-store", "none"]);
+    let single = SingleNode::start(&["--ingest-store", "none"]);
     let path = single.dir.path().join("gateway.toml");
     std::fs::write(&path, file).expect("it is written");
     std::fs::write(single.dir.path().join("webhooks.toml"), rules).expect("it is written");
@@ -106,7 +106,7 @@ fn the_manuals_section_works_as_written() {
 }
 
 #[test]
-fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows() {
+fn failed_messages_block_nothing_and_end_in_a_dead_letter_queue_that_every_gateway_shows() {
     let picky = Receiver::start(|body| Some(if body["data"]["clientId"] == "c1" { 500 } else { 200 }));
     let silent = Receiver::start(|_| None);
     let forbidden = Receiver::start(|_| Some(200));
@@ -163,11 +163,11 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     assert!(forbidden.calls().is_empty() && !blocked.to_string().contains("t0k3n"));
 
     // 410 stops the webhook until it is resumed. Nothing is lost meanwhile.
-    picky.answer(|_| Some(410));
+    picky.respond_with(|_| Some(410));
     http::post(&two.address, "/api/webhooks/picky/retry?id=", "").expect(400);
     assert_eq!(post(two, &format!("/api/webhooks/picky/retry?id={id}"), "")["count"], 1);
     wait_for("the webhook to stop", || state(one, "picky")["status"] == "gone");
-    picky.answer(|_| Some(200));
+    picky.respond_with(|_| Some(200));
     reject(one, 201..203);
     wait_for("the events to wait", || state(one, "picky")["backlog"] == 2);
     assert_eq!(picky.clients(), clients(2..201));
@@ -175,7 +175,7 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     wait_for("the rest", || picky.clients() == clients(1..203));
     assert_eq!(picky.calls().iter().filter(|call| call.id == *id).count(), 5);
 
-    picky.answer(|_| Some(400));
+    picky.respond_with(|_| Some(400));
     single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
     wait_for("the test to fail", || {
         let picky = state(one, "picky");
@@ -202,7 +202,7 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     wait_for("the webhook to end", || {
         gateways.iter().all(|gateway| !http::get(&gateway.address, "/metrics").body.contains("picky"))
     });
-    picky.answer(|_| Some(200));
+    picky.respond_with(|_| Some(200));
     reject(one, 203..204);
     post(one, "/api/rules", &change(&rules[..1]));
     reject(one, 204..205);
@@ -238,7 +238,7 @@ fn messages_and_the_state_of_a_threshold_survive_the_gateway_that_delivers() {
     let file = single.dir.path().join("gateway.toml").display().to_string();
     let next = Gateway::start_with(&single.cli.bootstrap, &["--ingest-config", &file]);
     gateways.clear();
-    events.answer(|_| Some(200));
+    events.respond_with(|_| Some(200));
     wait_for("every message", || events.clients() == clients(0..300));
     let mut ids = BTreeMap::new();
     for call in events.calls() {

@@ -49,7 +49,7 @@ impl Receiver {
         Receiver { address, state }
     }
 
-    pub fn answer(&self, policy: impl FnMut(&Value) -> Option<u16> + Send + 'static) {
+    pub fn respond_with(&self, policy: impl FnMut(&Value) -> Option<u16> + Send + 'static) {
         self.state.lock().expect("a lock").policy = Box::new(policy);
     }
 

@@ -3,23 +3,23 @@
 mod levels;
 mod transcript;
 
-use crate::access::Secured;
-use crate::common::http::{self, Answer};
-use crate::common::{Dev, Single, free_ports, signal, wait_for};
+use crate::access::SecuredNode;
+use crate::common::http::{self, Response};
+use crate::common::{Dev, SingleNode, free_ports, signal, wait_for};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// A cluster of one node, and its HTTP address.
-fn start(flags: &[&str]) -> (Single, String) {
+fn start(flags: &[&str]) -> (SingleNode, String) {
     let address = format!("127.0.0.1:{}", free_ports(1));
-    let node = Single::start(&[&["--listen-http", &address], flags].concat());
+    let node = SingleNode::start(&[&["--listen-http", &address], flags].concat());
     wait_for("the registry to answer", || {
         http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|response| response.status == 200)
     });
     (node, address)
 }
 
-fn register(address: &str, subject: &str, body: &Value) -> Answer {
+fn register(address: &str, subject: &str, body: &Value) -> Response {
     http::request(address, "POST", &format!("/subjects/{subject}/versions"), &[], &body.to_string())
 }
 
@@ -61,7 +61,7 @@ fn contexts_have_their_own_ids_and_modes() {
 
 #[test]
 fn callers_reach_only_the_subjects_of_their_rules_and_topics() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     for (user, rule) in [
         ("producer", &["--topic", "orders", "--allow", "write"][..]),
         ("consumer", &["--topic", "orders", "--allow", "read"]),
@@ -74,7 +74,7 @@ fn callers_reach_only_the_subjects_of_their_rules_and_topics() {
     transcript::run(&cluster.http(), "rights");
     assert!(http::get(&cluster.http(), "/subjects").header("www-authenticate").is_some());
 
-    // A standalone gateway does not lend its rights, which are the administrator's.
+    // A standalone gateway does not lend its permissions, which are the administrator's.
     let gateway = cluster.gateway();
     let get = |path| http::request(&gateway.address, "GET", path, &[&transcript::login("consumer")], "");
     assert_eq!(get("/subjects").expect(200), json!(["orders-key", "orders-value"]));
@@ -189,7 +189,7 @@ fn every_node_registers_and_knows_each_id_at_once_and_a_minority_only_reads() {
     // The other nodes hang, so a read that went to one of them would time out.
     let others = [2, 3].map(|node| dev.pid(node).expect("a running node"));
     others.into_iter().for_each(|pid| signal(pid, libc::SIGSTOP));
-    let reads: Vec<Answer> = (0..10).map(|_| http::get(&addresses[0], "/schemas/ids/1")).collect();
+    let reads: Vec<Response> = (0..10).map(|_| http::get(&addresses[0], "/schemas/ids/1")).collect();
     others.into_iter().for_each(|pid| signal(pid, libc::SIGKILL));
     reads.iter().for_each(|read| assert_eq!(read.expect(200), known));
     let code = register(&addresses[0], "late", &fixed(99)).expect(500)["error_code"].take();

@@ -11,20 +11,20 @@
 //! DELETE /contexts/.a => empty                       204
 //! ```
 
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The header of a transcript, unless it names a client or sets this header. It gets the shortest answers.
-const SHORT_ANSWERS: &str = "confluent-accept-unknown-properties: false";
+/// The header of a transcript, unless it names a client or sets this header. It gets the shortest responses.
+const SHORT_RESPONSES: &str = "confluent-accept-unknown-properties: false";
 
 /// The header that logs in a user whose password is `x`.
 pub fn login(user: &str) -> String {
     format!("authorization: Basic {}", STANDARD.encode(format!("{user}:x")))
 }
 
-/// Runs `NAME.txt`, and fails with all lines whose answers differ.
+/// Runs `NAME.txt`, and fails with all lines whose responses differ.
 pub fn run(address: &str, name: &str) {
     let path = format!("{}/tests/registry/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(path).expect("a transcript");
@@ -54,7 +54,7 @@ pub fn run(address: &str, name: &str) {
                     .iter()
                     .any(|line| line.starts_with("user-agent:") || line.starts_with("confluent-"))
                 {
-                    headers.push(SHORT_ANSWERS);
+                    headers.push(SHORT_RESPONSES);
                 }
                 let response = http::request(address, method, path, &headers, body);
                 requests += 1;
@@ -71,7 +71,7 @@ pub fn run(address: &str, name: &str) {
     assert!(failures.is_empty(), "{} of {requests} answers differ:\n{}", failures.len(), failures.join("\n"));
 }
 
-fn is_expected(response: &Answer, expected: &str) -> bool {
+fn is_expected(response: &Response, expected: &str) -> bool {
     let json =
         |text: &str| serde_json::from_str::<Value>(text).unwrap_or_else(|error| panic!("{error}: {text}"));
     let found = serde_json::from_str::<Value>(&response.body).unwrap_or_default();

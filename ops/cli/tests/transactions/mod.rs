@@ -2,9 +2,9 @@
 
 mod atomic;
 mod copier;
-mod rights;
+mod permissions;
 
-use crate::common::{Cli, Single, assert_says, sorted, wait_for};
+use crate::common::{Cli, SingleNode, assert_says, sorted, wait_for};
 use serde_json::json;
 use std::time::{Duration, Instant};
 use strandline_client::{AutoOffsetReset, Client, ErrorCode, ErrorKind, Producer, Record, Transaction};
@@ -41,7 +41,7 @@ fn expect_values(cli: &Cli, topic: &str, values: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_committed_transactions_are_read_whatever_ended_the_others() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let cli = &node.cli;
     let client = client(&node.cli);
     cli.ok(&["topic", "create", "t", "--partitions", "1", "--config", "max.message.bytes=2000"]);
@@ -82,7 +82,7 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back() {
-    let node = Single::start(&[]);
+    let node = SingleNode::start(&[]);
     let cli = &node.cli;
     let client = client(&node.cli);
     cli.ok(&["topic", "create", "t", "--partitions", "1"]);

@@ -36,9 +36,9 @@ Examples:
     strandline acl list --json | jq -r '.[].principal'")]
     List {
         #[command(flatten)]
-        who: Who,
+        who: PrincipalArgs,
         #[command(flatten)]
-        what: Things,
+        what: ResourceArgs,
     },
     /// Allow or deny something
     #[command(after_help = "\
@@ -55,11 +55,11 @@ Examples:
 A name that ends with * stands for all names with this beginning; quote it, or the shell may replace it.")]
     Add {
         #[command(flatten)]
-        who: Who,
+        who: PrincipalArgs,
         #[command(flatten)]
-        what: Things,
+        what: ResourceArgs,
         #[command(flatten)]
-        rights: Rights,
+        rights: PermissionArgs,
     },
     /// Remove ACLs; takes the options with which they were added
     #[command(after_help = "\
@@ -69,11 +69,11 @@ Examples:
     strandline acl remove --user alice --dry-run              shows all rules of alice")]
     Remove {
         #[command(flatten)]
-        who: Who,
+        who: PrincipalArgs,
         #[command(flatten)]
-        what: Things,
+        what: ResourceArgs,
         #[command(flatten)]
-        rights: Rights,
+        rights: PermissionArgs,
         /// Only show which ACLs would be removed
         #[arg(long)]
         dry_run: bool,
@@ -82,7 +82,7 @@ Examples:
 
 /// The user of a rule, and the login of this command.
 #[derive(Debug, clap::Args)]
-pub struct Who {
+pub struct PrincipalArgs {
     // The same id as the global option, which it replaces here.
     /// User of the ACL; '*' stands for everybody
     #[arg(long, value_name = "NAME")]
@@ -95,7 +95,7 @@ pub struct Who {
     pub login: Option<String>,
 }
 
-impl Who {
+impl PrincipalArgs {
     fn principal(&self) -> Option<String> {
         let user = self.user.as_deref()?;
         Some(if user.starts_with("User:") { user.to_owned() } else { format!("User:{user}") })
@@ -104,7 +104,7 @@ impl Who {
 
 /// The things that a rule protects.
 #[derive(Debug, clap::Args)]
-pub struct Things {
+pub struct ResourceArgs {
     /// Topic, or a pattern such as 'orders.*'; may be repeated
     #[arg(long = "topic", value_name = "PATTERN")]
     pub topics: Vec<String>,
@@ -128,7 +128,7 @@ pub struct Things {
     pub everything: bool,
 }
 
-impl Things {
+impl ResourceArgs {
     fn is_empty(&self) -> bool {
         self.each().is_empty() && self.subjects.is_empty()
     }
@@ -145,7 +145,7 @@ impl Things {
             && ![&self.groups, &self.subjects, &self.transactional_ids].into_iter().all(all)
     }
 
-    /// Returns the things other than subjects.
+    /// Returns the resources other than subjects.
     fn each(&self) -> Vec<(AclResource, &str)> {
         if self.everything {
             let name = |kind| if kind == AclResource::Cluster { CLUSTER_NAME } else { "*" };
@@ -157,20 +157,20 @@ impl Things {
             (AclResource::TransactionalId, &self.transactional_ids),
             (AclResource::User, &self.users),
         ];
-        let mut things: Vec<_> = named
+        let mut resources: Vec<_> = named
             .into_iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.as_str())))
             .collect();
         if self.cluster {
-            things.push((AclResource::Cluster, CLUSTER_NAME));
+            resources.push((AclResource::Cluster, CLUSTER_NAME));
         }
-        things
+        resources
     }
 }
 
 /// Operations that a rule allows or denies.
 #[derive(Debug, clap::Args)]
-pub struct Rights {
+pub struct PermissionArgs {
     #[arg(long, value_name = "OPERATION,…", value_delimiter = ',', help = format!("Operations to allow: {}", operations()))]
     pub allow: Vec<AclOperation>,
     /// Operations to deny
@@ -188,35 +188,35 @@ fn operations() -> String {
     AclOperation::ALL.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-impl Rights {
+impl PermissionArgs {
     fn are_given(&self) -> bool {
         self.consumer || self.producer || !self.allow.is_empty() || !self.deny.is_empty()
     }
 
-    /// Operations on one kind of thing, and whether they are allowed. `None` stands for subjects.
+    /// Operations on one kind of resource, and whether they are allowed. `None` stands for subjects.
     fn on(&self, kind: Option<AclResource>) -> Vec<(AclOperation, bool)> {
         use AclOperation::{Create, Describe, Read, Write};
-        let mut rights: Vec<_> = self.allow.iter().map(|operation| (*operation, true)).collect();
-        rights.extend(self.deny.iter().map(|operation| (*operation, false)));
+        let mut permissions: Vec<_> = self.allow.iter().map(|operation| (*operation, true)).collect();
+        permissions.extend(self.deny.iter().map(|operation| (*operation, false)));
         // The same rules as kafka-acls.sh makes.
         match kind {
-            Some(AclResource::Topic) if self.consumer => rights.extend([(Read, true), (Describe, true)]),
-            Some(AclResource::Group) if self.consumer => rights.push((Read, true)),
-            None if self.consumer => rights.push((Describe, true)),
+            Some(AclResource::Topic) if self.consumer => permissions.extend([(Read, true), (Describe, true)]),
+            Some(AclResource::Group) if self.consumer => permissions.push((Read, true)),
+            None if self.consumer => permissions.push((Describe, true)),
             _ => {}
         }
         match kind {
             Some(AclResource::Topic) if self.producer => {
-                rights.extend([(Write, true), (Describe, true), (Create, true)])
+                permissions.extend([(Write, true), (Describe, true), (Create, true)])
             }
             Some(AclResource::TransactionalId) | None if self.producer => {
-                rights.extend([(Write, true), (Describe, true)])
+                permissions.extend([(Write, true), (Describe, true)])
             }
             _ => {}
         }
-        rights.sort();
-        rights.dedup();
-        rights
+        permissions.sort();
+        permissions.dedup();
+        permissions
     }
 }
 
@@ -235,35 +235,43 @@ fn check_host(host: Option<&str>) -> Result<(), Failure> {
 }
 
 /// Returns all rules that the options describe.
-fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
+fn rules(
+    who: &PrincipalArgs,
+    resources: &ResourceArgs,
+    permissions: &PermissionArgs,
+) -> Result<Rules, Failure> {
     let user = who.user.as_deref().ok_or_else(|| {
         Failure::usage("the ACL has no user")
             .hint("name it with --user NAME; --user '*' stands for everybody")
     })?;
-    if what.is_empty() {
+    if resources.is_empty() {
         let hint =
             "name it with --topic, --group, --subject, --transactional-id, --user-principal or --cluster";
         return Err(Failure::usage("the ACL protects nothing").hint(hint));
     }
-    if !rights.are_given() {
+    if !permissions.are_given() {
         let hint = "add --allow read,write, --deny all, --consumer or --producer";
         return Err(Failure::usage("the ACL neither allows nor denies anything").hint(hint));
     }
-    if rights.consumer && what.groups.is_empty() && what.topics.is_empty() && what.subjects.is_empty() {
+    if permissions.consumer
+        && resources.groups.is_empty()
+        && resources.topics.is_empty()
+        && resources.subjects.is_empty()
+    {
         return Err(Failure::usage("--consumer needs --topic, and --group for consumers in a group"));
     }
     let principal = who.principal().expect("checked above");
     let host = who.host.as_deref().unwrap_or("*");
     let mut rules = Rules::default();
-    for (kind, name) in what.each() {
-        for (operation, allow) in rights.on(Some(kind)) {
+    for (kind, name) in resources.each() {
+        for (operation, allow) in permissions.on(Some(kind)) {
             let mut rule = AclRule::allow(user, operation, kind, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
             rules.general.push(rule);
         }
     }
-    for name in what.subject_patterns() {
-        for (operation, allow) in rights.on(None) {
+    for name in resources.subject_patterns() {
+        for (operation, allow) in permissions.on(None) {
             let mut rule = AccessRule::allow(user, operation, ResourceType::Subject, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
             rules.subjects.push(rule);
@@ -276,12 +284,12 @@ fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
 }
 
 /// Returns filters for the rules to list (`applying`: also those whose pattern includes a name) or to remove.
-fn filters(who: &Who, what: &Things, applying: bool) -> Filters {
+fn filters(who: &PrincipalArgs, resources: &ResourceArgs, applying: bool) -> Filters {
     let base = AclFilter { principal: who.principal(), host: who.host.clone(), ..AclFilter::default() };
     let mut for_subjects = AccessFilter::default();
     for_subjects.resource = Some(ResourceType::Subject);
     (for_subjects.principal, for_subjects.host) = (who.principal(), who.host.clone());
-    if what.is_empty() {
+    if resources.is_empty() {
         return Filters { general: vec![base], subjects: vec![for_subjects] };
     }
     let select = |pattern: &str| {
@@ -293,11 +301,11 @@ fn filters(who: &Who, what: &Things, applying: bool) -> Filters {
         };
         (Some(written.name), matching)
     };
-    let general = what.each().into_iter().map(|(kind, pattern)| {
+    let general = resources.each().into_iter().map(|(kind, pattern)| {
         let (name, matching) = select(pattern);
         AclFilter { resource: Some(kind), matching, name, ..base.clone() }
     });
-    let subjects = what.subject_patterns().map(|pattern| {
+    let subjects = resources.subject_patterns().map(|pattern| {
         let mut filter = for_subjects.clone();
         (filter.name, filter.matching) = select(pattern);
         filter
@@ -357,7 +365,7 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
 }
 
 /// Notes what keeps new rules from having an effect.
-async fn remark(admin: &Admin, who: &Who, out: Output) {
+async fn remark(admin: &Admin, who: &PrincipalArgs, out: Output) {
     if admin.who_am_i().await.is_ok_and(|me| !me.rules_apply) {
         out.remark(
             "note: everybody may still do everything; ACLs apply when the nodes run with authorizer.enable=true",

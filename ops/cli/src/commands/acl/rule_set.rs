@@ -60,7 +60,7 @@ impl Filters {
         Ok(found)
     }
 
-    /// Ends with the general rules, which may include the user's own right to remove rules.
+    /// Ends with the general rules, which may include the user's own permission to remove rules.
     pub async fn remove(&self, admin: &Admin, dry_run: bool) -> Result<Rules, Failure> {
         let mut removed = Rules::default();
         if !self.subjects.is_empty() {

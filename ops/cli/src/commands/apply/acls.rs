@@ -38,10 +38,10 @@ pub fn read(section: &Node, rules: &mut BTreeMap<AccessRule, Location>) -> Resul
     for entry in section.items() {
         let fields = Fields::of(entry, &KEYS)?;
         let host = fields.get("host").map_or(Ok("*"), Node::text)?;
-        let rights = read_rights(&fields)?;
+        let permissions = read_permissions(&fields)?;
         for mut rule in read_resources(&fields)? {
             rule.host = host.to_owned();
-            for &(operation, allow) in &rights {
+            for &(operation, allow) in &permissions {
                 rule.operation = operation;
                 rule.allow = allow;
                 rules.insert(rule.clone(), fields.location.clone());
@@ -55,23 +55,23 @@ pub fn read(section: &Node, rules: &mut BTreeMap<AccessRule, Location>) -> Resul
 }
 
 /// Returns the operations of an entry, and whether each is allowed.
-fn read_rights(fields: &Fields) -> Result<Vec<(AclOperation, bool)>, Failure> {
-    let mut rights = Vec::new();
+fn read_permissions(fields: &Fields) -> Result<Vec<(AclOperation, bool)>, Failure> {
+    let mut permissions = Vec::new();
     for (key, allow) in [("allow", true), ("deny", false)] {
         for item in fields.items(key) {
             for word in item.text()?.split(',') {
                 let operation =
                     word.trim().parse::<AclOperation>().map_err(|error| item.location.mistake(error))?;
-                rights.push((operation, allow));
+                permissions.push((operation, allow));
             }
         }
     }
-    if rights.is_empty() {
+    if permissions.is_empty() {
         return Err(fields
             .location
             .mistake("this ACL needs `allow` or `deny` with operations, such as read"));
     }
-    Ok(rights)
+    Ok(permissions)
 }
 
 /// Returns a rule of the entry's user for each of its resources.

@@ -2,7 +2,7 @@
 
 use super::REQUESTS_AT_ONCE;
 use super::plan::Change;
-use super::schemas::Members;
+use super::schemas::ScopeConfig;
 use super::settings::SettingsChange;
 use crate::exit::{Exit, Failure};
 use futures::future::join_all;
@@ -13,7 +13,7 @@ use strandline_backup::schemas::scopes;
 use strandline_client::schemas::{SchemaContent, ScopeSettings};
 use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota};
 use strandline_operations::preview::{self, CallerChecks};
-use strandline_operations::queues::{begin, letter_bytes_max};
+use strandline_operations::queues::{await_progress, letter_bytes_max};
 
 /// A batch of several changes fits at least this many times into the remaining work.
 const REMAINING_BATCHES_MIN: usize = 8;
@@ -40,8 +40,8 @@ pub enum Operation {
     DeleteQueue(Vec<String>),
     ConfigureScope {
         scope: String,
-        current: Members,
-        wanted: Members,
+        current: ScopeConfig,
+        wanted: ScopeConfig,
     },
     RegisterSchema(SchemaContent),
     DeleteSubject,
@@ -131,7 +131,7 @@ impl Executor<'_> {
                     admin.create_queue(name, BTreeMap::new()).await?;
                 }
                 for topic in topics {
-                    begin(self.client, topic, name, self.timeout).await?;
+                    await_progress(self.client, topic, name, self.timeout).await?;
                 }
             }
             Operation::LeaveTopics(topics) => admin.delete_queue_offsets(name, topics.clone()).await?,
@@ -180,7 +180,12 @@ impl Executor<'_> {
         Ok(admin.delete_topic(name).await?)
     }
 
-    async fn configure_scope(&self, scope: &str, current: &Members, wanted: &Members) -> Result<(), Failure> {
+    async fn configure_scope(
+        &self,
+        scope: &str,
+        current: &ScopeConfig,
+        wanted: &ScopeConfig,
+    ) -> Result<(), Failure> {
         let schemas = self.client.schemas();
         if wanted.is_empty() {
             schemas.remove_settings(scope).await?;

@@ -8,8 +8,8 @@ use std::path::Path;
 use strandline_backup::{Directory, Failure, NewFile};
 
 const OWNER_ONLY: u32 = 0o600;
-/// Rights of the group and of others.
-const STRANGERS: u32 = 0o077;
+/// Permission bits of the group and of others.
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 pub struct LocalDirectory<'a>(pub &'a Path);
 
@@ -41,7 +41,7 @@ impl Directory for LocalDirectory<'_> {
             OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(self.0.join(name))?;
         file.write_all(content)?;
         file.sync_all()?;
-        Ok(file.metadata()?.permissions().mode() & STRANGERS == 0)
+        Ok(file.metadata()?.permissions().mode() & GROUP_AND_OTHERS == 0)
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read>> {

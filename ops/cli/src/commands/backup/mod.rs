@@ -26,7 +26,7 @@ pub struct BackupArgs {
     /// Directory of the backup
     directory: PathBuf,
     #[command(flatten)]
-    parts: Parts,
+    parts: SelectionArgs,
     /// Leave out the records that are in the bucket; `restore DIRECTORY --from-bucket` restores both.
     ///
     /// Topics whose uploads are disabled are copied whole. If the bucket cannot be listed, the backup has all
@@ -41,7 +41,7 @@ pub struct RestoreArgs {
     #[arg(required_unless_present = "from_bucket")]
     directory: Option<PathBuf>,
     #[command(flatten)]
-    parts: Parts,
+    parts: SelectionArgs,
     /// Restore one topic under this name, beside the original; groups and queues are not changed.
     ///
     /// It needs --topic unless the backup has only one topic, and it also works with --from-bucket. The
@@ -75,7 +75,7 @@ pub struct RestoreArgs {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-struct Parts {
+struct SelectionArgs {
     /// Only this topic, with the offsets that groups have committed for it; may be repeated. Schemas, quotas,
     /// users, ACLs and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
@@ -85,7 +85,7 @@ struct Parts {
     no_passwords: bool,
 }
 
-impl Parts {
+impl SelectionArgs {
     fn options(&self, no_remote: bool) -> Options {
         Options {
             topics: self.topics.clone(),

@@ -1,7 +1,7 @@
 //! `strandline bench consume`.
 
 use super::cpu::CpuTime;
-use super::report::{Report, Times};
+use super::report::{LatencyHistogram, Report};
 use super::{ConsumeArgs, DRAW_EVERY, Target};
 use crate::cli::Global;
 use crate::commands::connect;
@@ -32,7 +32,7 @@ pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(),
     let mut consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Earliest).build()?;
     consumer.assign(target.all_partitions())?;
 
-    let mut reading = Reading { ends, records: 0, bytes: 0, waits: Times::new() };
+    let mut reading = ConsumeRun { ends, records: 0, bytes: 0, waits: LatencyHistogram::new() };
     let cpu = CpuTime::now(&args.cpu)?;
     let begun = Instant::now();
     tokio::select! {
@@ -43,7 +43,7 @@ pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(),
     }
     let seconds = begun.elapsed().as_secs_f64();
     consumer.close().await?;
-    let Reading { records, bytes, waits, .. } = reading;
+    let ConsumeRun { records, bytes, waits, .. } = reading;
     let report = Report {
         latency: BTreeMap::from([("waited", waits.quantiles())]),
         ..Report::new("consume", target, records, bytes, seconds, cpu.used_since(&args.cpu, bytes)?)
@@ -51,16 +51,16 @@ pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(),
     report.show(out)
 }
 
-struct Reading {
+struct ConsumeRun {
     /// End offsets of the partitions that have not reached them yet.
     ends: BTreeMap<TopicPartition, i64>,
     records: u64,
     bytes: u64,
     /// Durations of the polls.
-    waits: Times,
+    waits: LatencyHistogram,
 }
 
-impl Reading {
+impl ConsumeRun {
     async fn run(
         &mut self,
         consumer: &mut Consumer,

@@ -15,7 +15,7 @@ pub struct CpuTime {
 
 /// CPU time used during a measurement.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
-pub struct CpuUsed {
+pub struct CpuUsage {
     pub client_seconds: f64,
     /// `None` when no nodes are watched.
     pub cluster_seconds: Option<f64>,
@@ -36,10 +36,10 @@ impl CpuTime {
 
     /// CPU time used since `self`, in total and per gigabyte of `bytes`. A node that was restarted meanwhile
     /// counts from its start.
-    pub fn used_since(&self, args: &CpuArgs, bytes: u64) -> Result<CpuUsed, Failure> {
+    pub fn used_since(&self, args: &CpuArgs, bytes: u64) -> Result<CpuUsage, Failure> {
         let (client, cluster) = self.until(&CpuTime::now(args)?);
         let gigabytes = (bytes as f64 / 1e9).max(1e-9);
-        Ok(CpuUsed {
+        Ok(CpuUsage {
             client_seconds: client,
             cluster_seconds: cluster,
             client_seconds_per_gb: client / gigabytes,

@@ -3,7 +3,7 @@
 
 use super::cpu::CpuTime;
 use super::pace::{Rate, Schedule};
-use super::report::{Report, Times};
+use super::report::{LatencyHistogram, Report};
 use super::sender::{Counters, Payload, SendPlan, Sender};
 use super::{DRAW_EVERY, LatencyArgs, Target, acks_name};
 use crate::cli::Global;
@@ -38,7 +38,7 @@ pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(),
     let begun = Instant::now();
     let rate = Rate::PerSecond(args.rate as f64);
     let mut sender = Sender::start(producer, counters.clone());
-    let arrivals = Arrivals { begun, rate, counters: counters.clone(), times: Times::new() };
+    let arrivals = Arrivals { begun, rate, counters: counters.clone(), times: LatencyHistogram::new() };
     let receiving = tokio::spawn(arrivals.run(consumer, out));
     let schedule = Schedule { rate, end: args.duration };
     let plan = SendPlan { begun, schedule, records_max: u64::MAX, sample_every: None };
@@ -103,13 +103,13 @@ struct Arrivals {
     begun: Instant,
     rate: Rate,
     counters: Arc<Counters>,
-    times: Times,
+    times: LatencyHistogram,
 }
 
 impl Arrivals {
     /// Runs until sending has stopped and every acknowledged record has arrived, or [`ARRIVE_WITHIN`] has
     /// passed.
-    async fn run(mut self, mut consumer: Consumer, out: Output) -> Result<Times, Failure> {
+    async fn run(mut self, mut consumer: Consumer, out: Output) -> Result<LatencyHistogram, Failure> {
         let bar = out.progress(None);
         let mut drawn = self.begun;
         let mut arrived = 0;

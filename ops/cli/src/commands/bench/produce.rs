@@ -2,7 +2,7 @@
 
 use super::cpu::CpuTime;
 use super::pace::{Rate, Schedule};
-use super::report::{Report, Times};
+use super::report::{LatencyHistogram, Report};
 use super::sender::{Counters, Payload, SendPlan, Sender};
 use super::{DRAW_EVERY, ProduceArgs, Target, acks_name};
 use crate::cli::Global;
@@ -50,7 +50,7 @@ pub async fn run(args: &ProduceArgs, global: &Global, out: Output) -> Result<(),
     }
 
     let progress = draw(out, &counters, args.size, begun, args.duration);
-    let mut times = Times::new();
+    let mut times = LatencyHistogram::new();
     let mut first_error = None;
     let mut finished = futures::future::join_all(tasks);
     let results = loop {
@@ -94,7 +94,7 @@ async fn send_all(
     topic: Arc<str>,
     mut payload: Payload,
     first_key: Option<u128>,
-) -> (Times, Option<Error>) {
+) -> (LatencyHistogram, Option<Error>) {
     let sending = sender.send(plan, move |number| {
         let record = Record::to(topic.clone()).value(payload.next());
         match first_key {

@@ -1,7 +1,7 @@
 //! The result of a benchmark, as text and as JSON.
 
 use super::Target;
-use super::cpu::CpuUsed;
+use super::cpu::CpuUsage;
 use crate::exit::Failure;
 use crate::output::{Output, grouped, human_bytes, human_ms};
 use hdrhistogram::Histogram;
@@ -11,18 +11,18 @@ use std::time::Duration;
 
 /// A histogram of times from 1 µs to an hour, with three significant digits.
 #[derive(Clone, Debug)]
-pub struct Times(Histogram<u64>);
+pub struct LatencyHistogram(Histogram<u64>);
 
-impl Times {
-    pub fn new() -> Times {
-        Times(Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("the bounds are constant"))
+impl LatencyHistogram {
+    pub fn new() -> LatencyHistogram {
+        LatencyHistogram(Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("the bounds are constant"))
     }
 
     pub fn record(&mut self, time: Duration) {
         self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1));
     }
 
-    pub fn merge(&mut self, other: &Times) {
+    pub fn merge(&mut self, other: &LatencyHistogram) {
         self.0.add(&other.0).expect("the bounds are the same");
     }
 
@@ -87,7 +87,7 @@ pub struct Report {
     pub failed: u64,
     /// Quantiles by the name of what was timed.
     pub latency: BTreeMap<&'static str, Option<Quantiles>>,
-    pub cpu: CpuUsed,
+    pub cpu: CpuUsage,
 }
 
 impl Report {
@@ -98,7 +98,7 @@ impl Report {
         records: u64,
         bytes: u64,
         seconds: f64,
-        cpu: CpuUsed,
+        cpu: CpuUsage,
     ) -> Report {
         Report {
             benchmark,
@@ -173,10 +173,10 @@ mod tests {
 
     #[test]
     fn a_report_names_the_topic_and_shows_the_figures() {
-        let mut times = Times::new();
+        let mut times = LatencyHistogram::new();
         (1..=1000).for_each(|ms| times.record(Duration::from_millis(ms)));
         let target = Target { topic: "t".into(), partitions: 12, replicas: 3, flush: "ack".into() };
-        let cpu = CpuUsed {
+        let cpu = CpuUsage {
             client_seconds: 1.0,
             cluster_seconds: Some(2.0),
             client_seconds_per_gb: 0.98,

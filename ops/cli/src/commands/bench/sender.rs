@@ -1,7 +1,7 @@
 //! Sends records through a producer when they are due, counts their results and times their acknowledgements.
 
 use super::pace::Schedule;
-use super::report::Times;
+use super::report::LatencyHistogram;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -41,7 +41,7 @@ pub struct SendPlan {
 /// The results of a closed sender.
 pub struct SendOutcome {
     /// Times from when a record was due to its result.
-    pub times: Times,
+    pub times: LatencyHistogram,
     pub delivery_error: Option<Error>,
     pub close_error: Option<Error>,
 }
@@ -53,7 +53,7 @@ pub struct Sender {
     results: mpsc::Sender<Vec<DeliveryHandle>>,
     samples: mpsc::UnboundedSender<(Instant, DeliveryHandle)>,
     counting: JoinHandle<Option<Error>>,
-    timing: JoinHandle<(Times, Option<Error>)>,
+    timing: JoinHandle<(LatencyHistogram, Option<Error>)>,
 }
 
 impl Sender {
@@ -137,8 +137,8 @@ async fn count(mut inbox: mpsc::Receiver<Vec<DeliveryHandle>>, counters: Arc<Cou
 async fn time(
     mut samples: mpsc::UnboundedReceiver<(Instant, DeliveryHandle)>,
     counters: Arc<Counters>,
-) -> (Times, Option<Error>) {
-    let mut times = Times::new();
+) -> (LatencyHistogram, Option<Error>) {
+    let mut times = LatencyHistogram::new();
     let mut first_error = None;
     let mut waiting = FuturesUnordered::new();
     let mut open = true;

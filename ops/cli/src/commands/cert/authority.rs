@@ -1,7 +1,7 @@
 //! An authority in a directory: `ca.pem`, `ca.key`, and the certificates that it has issued, each as `NAME.pem`
 //! and `NAME.key`.
 
-use super::inspect::{Inspected, Purpose, read};
+use super::inspect::{CertificateInfo, Purpose, read};
 use super::{DAY_MS, DEFAULT_DAYS};
 use crate::exit::{Exit, Failure};
 use rcgen::{
@@ -183,7 +183,7 @@ impl Authority {
     /// Reads a certificate that this authority has issued, or its own. Refuses every other one: a renewed
     /// certificate would have the wrong issuer, and its key would be lost. Refuses one without its key next
     /// to it, too: the old key would stay in use with the new certificate.
-    pub fn read_issued(&self, path: &Path) -> Result<Inspected, Failure> {
+    pub fn read_issued(&self, path: &Path) -> Result<CertificateInfo, Failure> {
         let certificate = read(path)?.swap_remove(0);
         if self.has_issued(&certificate) {
             let key = key_of(path);
@@ -211,7 +211,7 @@ impl Authority {
         ))
     }
 
-    fn has_issued(&self, certificate: &Inspected) -> bool {
+    fn has_issued(&self, certificate: &CertificateInfo) -> bool {
         // An authority below this one has its own key, which cannot be renewed here.
         let is_other_authority =
             certificate.purposes.contains(&Purpose::Authority) && certificate.subject != certificate.issuer;
@@ -236,7 +236,7 @@ impl Authority {
     }
 
     /// Extends the life of the authority. Its key stays, so that the certificates it has issued stay valid.
-    fn renew_itself(&self, path: &Path, old: &Inspected, days: u32) -> Result<PathBuf, Failure> {
+    fn renew_itself(&self, path: &Path, old: &CertificateInfo, days: u32) -> Result<PathBuf, Failure> {
         let renewed = authority_params(&old.common_name, days)?
             .self_signed(self.issuer.key())
             .map_err(cannot("renew the CA"))?;
@@ -245,7 +245,7 @@ impl Authority {
     }
 
     /// Returns the certificates next to the authority that it has issued, and its own.
-    pub fn issued(&self) -> Result<Vec<(PathBuf, Inspected)>, Failure> {
+    pub fn issued(&self) -> Result<Vec<(PathBuf, CertificateInfo)>, Failure> {
         let entries =
             std::fs::read_dir(&self.dir).map_err(|error| Failure::file("use", &self.dir, &error))?;
         let mut paths: Vec<PathBuf> = entries
@@ -285,7 +285,7 @@ pub fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
     name.push(".new");
     let temporary = path.with_file_name(name);
     let written = (|| {
-        // An abandoned attempt may have left the file with other rights.
+        // An abandoned attempt may have left the file with other permissions.
         let _ = std::fs::remove_file(&temporary);
         let mode = if secret { 0o600 } else { 0o644 };
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
@@ -332,7 +332,7 @@ mod tests {
 
         let ca = dir.path().join("ca.pem");
         let days =
-            |certificate: &Inspected| (certificate.valid_until_ms - certificate.valid_from_ms) / DAY_MS;
+            |certificate: &CertificateInfo| (certificate.valid_until_ms - certificate.valid_from_ms) / DAY_MS;
         authority.renew(&ca, None).unwrap();
         assert_eq!(days(&read(&ca).unwrap()[0]), 10, "as long as before");
         authority.renew(&ca, Some(99)).unwrap();

@@ -29,7 +29,7 @@ impl Purpose {
 
 /// Facts of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inspected {
+pub struct CertificateInfo {
     pub subject: String,
     pub common_name: String,
     pub issuer: String,
@@ -42,7 +42,7 @@ pub struct Inspected {
     signed: (Vec<u8>, Vec<u8>),
 }
 
-impl Inspected {
+impl CertificateInfo {
     /// Whether the owner of this public key has issued the certificate. Ignores its lifetime.
     pub fn is_signed_by(&self, public_key: &[u8]) -> bool {
         let (message, signature) = &self.signed;
@@ -53,7 +53,7 @@ impl Inspected {
 }
 
 /// Reads all certificates of a PEM file; there is at least one.
-pub fn read(path: &Path) -> Result<Vec<Inspected>, Failure> {
+pub fn read(path: &Path) -> Result<Vec<CertificateInfo>, Failure> {
     let text = std::fs::read(path).map_err(|error| Failure::file("use", path, &error))?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem::tidy(&text)).collect();
     let found = found.ok().filter(|found| !found.is_empty()).ok_or_else(|| {
@@ -64,7 +64,7 @@ pub fn read(path: &Path) -> Result<Vec<Inspected>, Failure> {
     inspected.ok_or_else(|| Failure::usage(format_args!("a certificate in {} is damaged", path.display())))
 }
 
-fn inspect(certificate: &CertificateDer<'_>) -> Option<Inspected> {
+fn inspect(certificate: &CertificateDer<'_>) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()?;
     let names = names.map(|names| names.value.general_names.iter().filter_map(name).collect());
@@ -82,7 +82,7 @@ fn inspect(certificate: &CertificateDer<'_>) -> Option<Inspected> {
         }
     }
     let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-    Some(Inspected {
+    Some(CertificateInfo {
         subject: parsed.subject().to_string(),
         common_name: common_name.unwrap_or_default().to_owned(),
         issuer: parsed.issuer().to_string(),

@@ -7,7 +7,7 @@ use crate::exit::Failure;
 use crate::output::{Output, time_of_ms};
 use crate::table::{list, table};
 use authority::{Authority, Request};
-use inspect::Inspected;
+use inspect::CertificateInfo;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ Examples:
         #[arg(long, default_value_t = 3650, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=36500))]
         days: u32,
         #[command(flatten)]
-        dir: Dir,
+        dir: DirArgs,
     },
     /// Issue the certificate of a node
     #[command(after_help = "\
@@ -49,7 +49,7 @@ added, and the one by which nodes recognise each other.")]
         #[arg(required = true, value_name = "HOST")]
         names: Vec<String>,
         #[command(flatten)]
-        life: Life,
+        life: ValidityArgs,
     },
     /// Issue the certificate of a server that is not a node, such as a gateway
     #[command(after_help = "Example:\n    strandline cert server gateway.example")]
@@ -58,7 +58,7 @@ added, and the one by which nodes recognise each other.")]
         #[arg(required = true, value_name = "HOST")]
         names: Vec<String>,
         #[command(flatten)]
-        life: Life,
+        life: ValidityArgs,
     },
     /// Issue the certificate with which a user authenticates
     #[command(after_help = r"Examples:
@@ -72,7 +72,7 @@ For the cluster, its owner is `User:CN=admin`, or `User:admin` if the nodes have
         #[arg(value_name = "USER")]
         name: String,
         #[command(flatten)]
-        life: Life,
+        life: ValidityArgs,
     },
     /// Replace certificates by new ones with the same names
     #[command(after_help = "\
@@ -91,7 +91,7 @@ not stop, and neither do connections.")]
         #[arg(long, default_value_t = 30, value_name = "DAYS")]
         within: u32,
         #[command(flatten)]
-        life: Life,
+        life: ValidityArgs,
     },
     /// Show what is in certificate files, and when it expires
     #[command(after_help = "\
@@ -107,22 +107,22 @@ Examples:
 
 /// The directory of the authority.
 #[derive(Debug, clap::Args)]
-pub struct Dir {
+pub struct DirArgs {
     /// Directory of the CA and its certificates
     #[arg(long, default_value = "./certs", value_name = "DIR")]
     pub dir: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Life {
+pub struct ValidityArgs {
     /// Days for which the certificate is valid; 365 by default, and for a renewed CA as many as before
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub days: Option<u32>,
     #[command(flatten)]
-    pub dir: Dir,
+    pub dir: DirArgs,
 }
 
-impl Life {
+impl ValidityArgs {
     fn days(&self) -> u32 {
         self.days.unwrap_or(DEFAULT_DAYS)
     }
@@ -130,7 +130,7 @@ impl Life {
 
 pub fn run(command: CertCommand, out: Output) -> Result<(), Failure> {
     match command {
-        CertCommand::Authority { name, days, dir: Dir { dir } } => {
+        CertCommand::Authority { name, days, dir: DirArgs { dir } } => {
             Authority::create(&dir, &name, days)?;
             report(&[dir.join("ca.pem")], out)
         }
@@ -142,12 +142,12 @@ pub fn run(command: CertCommand, out: Output) -> Result<(), Failure> {
     }
 }
 
-fn issue(request: &Request, life: &Life, out: Output) -> Result<(), Failure> {
+fn issue(request: &Request, life: &ValidityArgs, out: Output) -> Result<(), Failure> {
     let path = Authority::open(&life.dir.dir)?.issue(request, false)?;
     report(&[path], out)
 }
 
-fn renew(files: Vec<PathBuf>, within: u32, life: &Life, out: Output) -> Result<(), Failure> {
+fn renew(files: Vec<PathBuf>, within: u32, life: &ValidityArgs, out: Output) -> Result<(), Failure> {
     let authority = Authority::open(&life.dir.dir)?;
     // All are checked before the first one is replaced.
     files.iter().try_for_each(|path| authority.read_issued(path).map(drop))?;
@@ -167,7 +167,7 @@ fn renew(files: Vec<PathBuf>, within: u32, life: &Life, out: Output) -> Result<(
     report(&renewed, out)
 }
 
-fn days_left(certificate: &Inspected) -> i64 {
+fn days_left(certificate: &CertificateInfo) -> i64 {
     (certificate.valid_until_ms - jiff::Timestamp::now().as_millisecond()).div_euclid(DAY_MS)
 }
 
@@ -180,7 +180,7 @@ fn report(written: &[PathBuf], out: Output) -> Result<(), Failure> {
     }
     let json: Vec<_> = documents.iter().map(|(path, certificate)| document(path, certificate)).collect();
     out.show(&json, || {
-        let line = |(path, certificate): &(&PathBuf, Inspected)| {
+        let line = |(path, certificate): &(&PathBuf, CertificateInfo)| {
             let key = path.with_extension("key");
             let until = time_of_ms(certificate.valid_until_ms);
             format!(
@@ -194,7 +194,7 @@ fn report(written: &[PathBuf], out: Output) -> Result<(), Failure> {
     })
 }
 
-fn document(path: &Path, certificate: &Inspected) -> serde_json::Value {
+fn document(path: &Path, certificate: &CertificateInfo) -> serde_json::Value {
     json!({
         "file": path, "subject": certificate.subject, "issuer": certificate.issuer, "names": certificate.names,
         "purposes": certificate.purposes.iter().map(|purpose| purpose.name()).collect::<Vec<_>>(),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Interval between checks for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time limit for one node's response while the new leader is looked for.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Move the metadata leadership, and with it the controller, to another voter
 #[derive(Debug, clap::Args)]
@@ -64,6 +64,6 @@ async fn new_leader(admin: &Admin) -> u64 {
 }
 
 async fn reports_itself_as_leader(broker: &Broker, admin: &Admin) -> bool {
-    let view = admin.node_view(&broker.grpc, false, ANSWER_TIMEOUT).await;
+    let view = admin.node_view(&broker.grpc, false, RESPONSE_TIMEOUT).await;
     view.is_ok_and(|view| view.controller == Some(broker.id))
 }

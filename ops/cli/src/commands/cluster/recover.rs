@@ -66,11 +66,11 @@ pub async fn run(args: &RecoverArgs, out: Output) -> Result<(), Failure> {
         (None, Some(config)) => config.data_dir.clone(),
         (None, None) => return Err(Failure::usage("--data-dir is missing")),
     };
-    let scratch = Scratch::new(&std::env::temp_dir())?;
-    let mut own = Copy::open(&data_dir, &scratch.part(0)).await?;
+    let scratch = ScratchDir::new(&std::env::temp_dir())?;
+    let mut own = MetadataCopy::open(&data_dir, &scratch.part(0)).await?;
     let mut compared = Vec::new();
     for dir in &args.compare {
-        compared.push(Copy::open(dir, &scratch.part(compared.len() + 1)).await?);
+        compared.push(MetadataCopy::open(dir, &scratch.part(compared.len() + 1)).await?);
     }
     if let Some(other) = compared.iter().find(|copy| copy.node.cluster != own.node.cluster) {
         return Err(Failure::usage(format_args!(
@@ -192,7 +192,7 @@ fn bucket_variables() -> impl Iterator<Item = (String, String)> {
 }
 
 /// The settings of the bucket for a node without a configuration file.
-fn bucket_from_variables(own: &Copy) -> Result<NodeConfig, Failure> {
+fn bucket_from_variables(own: &MetadataCopy) -> Result<NodeConfig, Failure> {
     let flags = vec![
         ("node.id".to_owned(), own.node.id.to_string()),
         ("data.dir".to_owned(), own.dir.display().to_string()),
@@ -202,18 +202,18 @@ fn bucket_from_variables(own: &Copy) -> Result<NodeConfig, Failure> {
 }
 
 /// A data directory and what it has.
-struct Copy {
+struct MetadataCopy {
     dir: PathBuf,
     node: StoppedNode,
     /// When the node last wrote its metadata, in milliseconds since 1970; -1 if unknown.
     written_ms: i64,
 }
 
-impl Copy {
-    async fn open(dir: &Path, scratch: &Path) -> Result<Copy, Failure> {
+impl MetadataCopy {
+    async fn open(dir: &Path, scratch: &Path) -> Result<MetadataCopy, Failure> {
         let written_ms = last_written(dir);
         let node = StoppedNode::open(dir, scratch).await.map_err(failure)?;
-        Ok(Copy { dir: dir.to_owned(), node, written_ms })
+        Ok(MetadataCopy { dir: dir.to_owned(), node, written_ms })
     }
 
     fn position(&self) -> String {
@@ -263,8 +263,13 @@ fn give(path: &Path, user: u32, group: u32) -> std::io::Result<()> {
     Ok(())
 }
 
-fn document(own: &Copy, compared: &[Copy], others: &[OtherNode], partitions: &Partitions) -> Value {
-    let copy = |copy: &Copy| {
+fn document(
+    own: &MetadataCopy,
+    compared: &[MetadataCopy],
+    others: &[OtherNode],
+    partitions: &Partitions,
+) -> Value {
+    let copy = |copy: &MetadataCopy| {
         let position = copy.node.copy.position;
         json!({
             "node": copy.node.id.0, "data_dir": copy.dir, "term": position.term, "index": position.index,
@@ -284,7 +289,7 @@ fn document(own: &Copy, compared: &[Copy], others: &[OtherNode], partitions: &Pa
     })
 }
 
-fn page(own: &Copy, compared: &[Copy], others: &[OtherNode]) -> String {
+fn page(own: &MetadataCopy, compared: &[MetadataCopy], others: &[OtherNode]) -> String {
     let image = &own.node.copy.image;
     let groups = image.groups.size() + image.consumer_groups.size();
     let summary = facts([
@@ -331,7 +336,7 @@ fn page(own: &Copy, compared: &[Copy], others: &[OtherNode]) -> String {
 }
 
 /// Says in words what the recovery gives up.
-fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String {
+fn given_up(own: &MetadataCopy, others: &[OtherNode], partitions: &Partitions) -> String {
     let ids: Vec<String> =
         others.iter().filter(|other| other.votes).map(|other| other.id.to_string()).collect();
     let id = own.node.id;
@@ -377,7 +382,7 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
     text
 }
 
-fn done(own: &Copy, backup: &Path) -> String {
+fn done(own: &MetadataCopy, backup: &Path) -> String {
     format!(
         "node {} is the only voter of cluster {} now. The state from before is in {}.\n\
          Next:\n\
@@ -395,12 +400,12 @@ fn done(own: &Copy, backup: &Path) -> String {
 }
 
 /// A directory for copies of the metadata, removed at the end. The copies have the keys of users.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     /// Creates a directory that only its owner may enter. Fails if it exists, because somebody else may have
     /// made it.
-    fn new(parent: &Path) -> Result<Scratch, Failure> {
+    fn new(parent: &Path) -> Result<ScratchDir, Failure> {
         let path = parent.join(format!("strandline-recover-{}", std::process::id()));
         let created = DirBuilder::new().mode(0o700).create(&path);
         created.map_err(|error| {
@@ -408,7 +413,7 @@ impl Scratch {
             Failure::new(Exit::Failure, message)
                 .hint("remove it if it exists, or name another place with the variable TMPDIR")
         })?;
-        Ok(Scratch(path))
+        Ok(ScratchDir(path))
     }
 
     fn part(&self, number: usize) -> PathBuf {
@@ -416,7 +421,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             tracing::error!(%error, "cannot remove the copy of the metadata in {}", self.0.display());
@@ -432,9 +437,9 @@ mod tests {
     #[test]
     fn copies_of_the_metadata_are_in_a_new_directory_that_only_the_owner_can_enter() {
         let parent = tempfile::tempdir().unwrap();
-        let scratch = Scratch::new(parent.path()).unwrap();
+        let scratch = ScratchDir::new(parent.path()).unwrap();
         assert_eq!(std::fs::metadata(&scratch.0).unwrap().permissions().mode() & 0o777, 0o700);
-        let refused = Scratch::new(parent.path()).err().unwrap();
+        let refused = ScratchDir::new(parent.path()).err().unwrap();
         assert!(refused.message.contains("File exists"), "{refused:?}");
         let path = scratch.0.clone();
         assert!(path.exists(), "the second attempt leaves it alone");

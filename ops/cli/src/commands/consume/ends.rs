@@ -9,7 +9,7 @@ use strandline_client::{
 
 /// End offsets at the start of the command, and the partitions whose end has not been reached.
 #[derive(Clone, Default)]
-pub struct Ends {
+pub struct EndOffsets {
     snapshot: BTreeMap<TopicPartition, i64>,
     remaining: BTreeMap<TopicPartition, i64>,
     /// High watermarks of the partitions that end earlier, at an open transaction.
@@ -18,23 +18,23 @@ pub struct Ends {
     topic: Option<(Client, Arc<TopicDescription>)>,
 }
 
-impl Ends {
-    pub fn none() -> Ends {
-        Ends::default()
+impl EndOffsets {
+    pub fn none() -> EndOffsets {
+        EndOffsets::default()
     }
 
     pub async fn fetch(
         client: &Client,
         topic: Arc<TopicDescription>,
         partitions: &[TopicPartition],
-    ) -> Result<Ends, Failure> {
+    ) -> Result<EndOffsets, Failure> {
         // In this order, so that an end is below its high watermark only because of a transaction.
         let mut held = latest(&client.with_isolation(Isolation::Uncommitted), partitions).await?;
         let snapshot = latest(client, partitions).await?;
         held.retain(|tp, high_watermark| snapshot.get(tp).is_some_and(|end| end < high_watermark));
         let remaining =
             snapshot.iter().filter(|(_, end)| **end > 0).map(|(tp, end)| (tp.clone(), *end)).collect();
-        Ok(Ends { snapshot, remaining, held, topic: Some((client.clone(), topic)) })
+        Ok(EndOffsets { snapshot, remaining, held, topic: Some((client.clone(), topic)) })
     }
 
     pub fn offsets(&self) -> &BTreeMap<TopicPartition, i64> {
@@ -109,23 +109,23 @@ mod tests {
     fn records_that_came_after_the_start_are_not_included() {
         let tp = |p| TopicPartition::new("t", p);
         let snapshot = BTreeMap::from([(tp(0), 10), (tp(1), 0), (tp(2), 5)]);
-        let ends = Ends { remaining: BTreeMap::from([(tp(0), 10)]), snapshot, ..Ends::none() };
+        let ends = EndOffsets { remaining: BTreeMap::from([(tp(0), 10)]), snapshot, ..EndOffsets::none() };
         assert!(
             ends.includes(&record(0, 9)) && !ends.includes(&record(0, 10)) && !ends.includes(&record(1, 0))
         );
         assert!(!ends.all_reached_in(&[tp(0), tp(1)]) && ends.all_reached_in(&[tp(1), tp(2)]));
-        assert!(Ends::none().includes(&record(0, 1)), "without ends every record is included");
+        assert!(EndOffsets::none().includes(&record(0, 1)), "without ends every record is included");
     }
 
     #[test]
     fn a_start_after_the_end_of_a_partition_is_found() {
         let tp = |p| TopicPartition::new("t", p);
         let snapshot = BTreeMap::from([(tp(0), 10), (tp(1), 7)]);
-        let ends = Ends { remaining: snapshot.clone(), snapshot, ..Ends::none() };
+        let ends = EndOffsets { remaining: snapshot.clone(), snapshot, ..EndOffsets::none() };
         assert_eq!(ends.before(7), None, "the next record");
         assert_eq!(ends.before(8), Some((&tp(1), 7)));
-        assert_eq!(Ends::none().before(8), None);
-        let ends = Ends { held: BTreeMap::from([(tp(1), 9)]), ..ends };
+        assert_eq!(EndOffsets::none().before(8), None);
+        let ends = EndOffsets { held: BTreeMap::from([(tp(1), 9)]), ..ends };
         assert_eq!(
             (ends.before(9), ends.before(10)),
             (None, Some((&tp(1), 9))),

@@ -18,7 +18,7 @@ use crate::position;
 use crate::record_format::{self, RecordFormat};
 use crate::signals::Signals;
 use decode::Decoder;
-use ends::Ends;
+use ends::EndOffsets;
 use select::Selector;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -185,7 +185,7 @@ async fn prepare(
     args: &ConsumeArgs,
     global: &Global,
     out: Output,
-) -> Result<(Consumer, Ends, Stages), Failure> {
+) -> Result<(Consumer, EndOffsets, Stages), Failure> {
     let client = connect(global).await?.with_isolation(match args.isolation {
         IsolationLevel::Committed => Isolation::Committed,
         IsolationLevel::Uncommitted => Isolation::Uncommitted,
@@ -196,7 +196,8 @@ async fn prepare(
         check_group(args, group, &client, out).await?;
     }
     let needs_ends = args.exit_at_end || matches!(args.from, Start::Last(_));
-    let ends = if needs_ends { Ends::fetch(&client, topic, &partitions).await? } else { Ends::none() };
+    let ends =
+        if needs_ends { EndOffsets::fetch(&client, topic, &partitions).await? } else { EndOffsets::none() };
     // Such a position counts as the end, so the command could end before a fetch reports the error.
     if let Start::At(OffsetSpec::Offset(from)) = args.from
         && args.group.is_none()
@@ -219,10 +220,10 @@ async fn prepare(
         decoder: args.decode.then(|| Decoder::new(&client, out)),
     };
     let consumer = Box::pin(start(args, &client, &partitions, &ends)).await?;
-    Ok((consumer, if args.exit_at_end { ends } else { Ends::none() }, stages))
+    Ok((consumer, if args.exit_at_end { ends } else { EndOffsets::none() }, stages))
 }
 
-/// Checks the group before anything is read: its coordinator must answer, and with `--partition` it must have
+/// Checks the group before anything is read: its coordinator must respond, and with `--partition` it must have
 /// no members.
 async fn check_group(args: &ConsumeArgs, group: &str, client: &Client, out: Output) -> Result<(), Failure> {
     let admin = client.admin();
@@ -271,7 +272,7 @@ async fn start(
     args: &ConsumeArgs,
     client: &Client,
     partitions: &[TopicPartition],
-    ends: &Ends,
+    ends: &EndOffsets,
 ) -> Result<Consumer, Failure> {
     let builder = client.consumer();
     let Some(group) = &args.group else {
@@ -318,7 +319,7 @@ async fn start(
 async fn read(
     args: &ConsumeArgs,
     consumer: &mut Consumer,
-    mut ends: Ends,
+    mut ends: EndOffsets,
     Stages { mut selector, decoder }: Stages,
     writer: &mut Writer<File>,
     is_writing: &AtomicBool,
@@ -326,7 +327,7 @@ async fn read(
 ) -> Result<(), Failure> {
     let mut left = args.max_messages.unwrap_or(u64::MAX);
     let begun = Instant::now();
-    let mut absence = Absence::default();
+    let mut membership_watch = MembershipWatch::default();
     let mut sought = BTreeSet::new();
     while left > 0 && !writer::is_output_closed() {
         // A group commits all records of a poll, so it must not get more than can be written.
@@ -370,7 +371,7 @@ async fn read(
         let subscribed = args.group.is_some() && args.partitions.is_empty();
         let member = !subscribed || consumer.membership().is_some();
         if let Some(group) = args.group.as_deref()
-            && absence.should_report(member, Instant::now())
+            && membership_watch.should_report(member, Instant::now())
         {
             out.remark(&format!(
                 "currently not a member of group {group}; waiting for its coordinator or its other members"
@@ -429,16 +430,16 @@ fn replaced(topic: &str) -> Failure {
 
 /// Notices when this consumer has not been a member of its group for a while.
 #[derive(Default)]
-struct Absence {
+struct MembershipWatch {
     since: Option<Instant>,
     is_reported: bool,
 }
 
-impl Absence {
+impl MembershipWatch {
     /// Returns true once for each absence that lasts [`REMARK_AFTER`].
     fn should_report(&mut self, is_member: bool, now: Instant) -> bool {
         if is_member {
-            *self = Absence::default();
+            *self = MembershipWatch::default();
             return false;
         }
         let since = *self.since.get_or_insert(now);
@@ -454,8 +455,9 @@ mod tests {
     #[test]
     fn each_long_absence_from_the_group_is_reported_once() {
         let begun = Instant::now();
-        let mut absence = Absence::default();
-        let mut at = |seconds, member| absence.should_report(member, begun + Duration::from_secs(seconds));
+        let mut membership_watch = MembershipWatch::default();
+        let mut at =
+            |seconds, member| membership_watch.should_report(member, begun + Duration::from_secs(seconds));
         assert_eq!([at(0, false), at(2, false), at(3, false), at(4, false)], [false, false, true, false]);
         assert_eq!([at(5, true), at(6, false), at(8, false), at(9, false)], [false, false, false, true]);
     }

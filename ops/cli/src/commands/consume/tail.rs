@@ -3,7 +3,7 @@
 //! Offsets do not tell that, because compaction and transactions leave gaps. So the end of each partition is read, in
 //! growing windows, and timestamps decide between the partitions.
 
-use super::ends::Ends;
+use super::ends::EndOffsets;
 use super::{POLL_TIMEOUT, RECORDS_AT_ONCE, replaced};
 use crate::exit::Failure;
 use crate::position::Position;
@@ -45,7 +45,7 @@ type Tails = BTreeMap<TopicPartition, VecDeque<(i64, i64)>>;
 /// Returns the start in each partition, so that `count` records are left before the ends.
 pub async fn starts(
     client: &Client,
-    ends: &Ends,
+    ends: &EndOffsets,
     count: usize,
 ) -> Result<Vec<(TopicPartition, OffsetSpec)>, Failure> {
     let mut starts = ends.offsets().clone();
@@ -81,7 +81,7 @@ pub async fn starts(
 async fn read(
     client: &Client,
     starts: &BTreeMap<TopicPartition, i64>,
-    mut ends: Ends,
+    mut ends: EndOffsets,
     count: usize,
 ) -> Result<Tails, Failure> {
     let partitions: Vec<TopicPartition> = starts.keys().cloned().collect();

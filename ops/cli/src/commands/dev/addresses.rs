@@ -1,7 +1,7 @@
 //! The addresses of the nodes: from the flags of `dev`, from the system, or from the user's configuration.
 
 use super::DevArgs;
-use super::given::{Given, Value};
+use super::user_config::{UserConfig, Value};
 use crate::exit::{Exit, Failure};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use strandline_node::config::HostPort;
@@ -118,14 +118,14 @@ impl Reservations {
 /// Returns the endpoints of each node, in the order of [`Port::ALL`].
 pub fn of_nodes(
     args: &DevArgs,
-    given: &Given,
+    user_config: &UserConfig,
     reservations: &mut Reservations,
 ) -> Result<Vec<[Endpoint; 4]>, Failure> {
     check_ranges(args)?;
-    check_named_listeners(args, given)?;
+    check_named_listeners(args, user_config)?;
     let mut of_node = |index: u16| {
         let [grpc, peer, kafka, http] =
-            Port::ALL.map(|port| endpoint(args, given, reservations, port, index));
+            Port::ALL.map(|port| endpoint(args, user_config, reservations, port, index));
         Ok([grpc?, peer?, kafka?, http?])
     };
     (0..args.nodes).map(&mut of_node).collect()
@@ -143,7 +143,7 @@ pub fn of_faults(args: &DevArgs, reservations: &mut Reservations) -> Result<Opti
 
 fn endpoint(
     args: &DevArgs,
-    given: &Given,
+    user_config: &UserConfig,
     reservations: &mut Reservations,
     port: Port,
     index: u16,
@@ -154,13 +154,13 @@ fn endpoint(
     };
     let listen =
         if args.free_ports { reservations.take(ip)? } else { host_port(ip, port.first(args) + index) };
-    if let Some(named) = named_listener(given, port, listen.port) {
+    if let Some(named) = named_listener(user_config, port, listen.port) {
         return Ok(named);
     }
     // A configured address is that of node 1, and may only repeat the plan if there are more nodes.
     let configured = |kind: &str, planned: HostPort| {
         let key = format!("{kind}.{}", port.name());
-        let Some(value) = given.get(&key).filter(|_| index == 0) else { return Ok(planned) };
+        let Some(value) = user_config.get(&key).filter(|_| index == 0) else { return Ok(planned) };
         let address: HostPort =
             value.text.parse().map_err(|why| value.refuse(format_args!("{key}: {why}")))?;
         if args.nodes > 1 && address != planned {
@@ -183,9 +183,9 @@ fn for_one_node(args: &DevArgs, key: &str, value: &Value) -> Failure {
     )
 }
 
-fn check_named_listeners(args: &DevArgs, given: &Given) -> Result<(), Failure> {
+fn check_named_listeners(args: &DevArgs, user_config: &UserConfig) -> Result<(), Failure> {
     for key in ["listeners", "advertised.listeners"] {
-        match given.get(key).filter(|value| !value.text.is_empty()) {
+        match user_config.get(key).filter(|value| !value.text.is_empty()) {
             Some(value) if args.nodes > 1 => return Err(for_one_node(args, key, value)),
             Some(value) if args.faults => {
                 let why = format!(
@@ -201,17 +201,17 @@ fn check_named_listeners(args: &DevArgs, given: &Given) -> Result<(), Failure> {
 
 /// Returns the entry of `listeners` that replaces a port of `dev`, because it has its name or its number. The node
 /// itself checks the entries.
-fn named_listener(given: &Given, port: Port, number: u16) -> Option<Endpoint> {
+fn named_listener(user_config: &UserConfig, port: Port, number: u16) -> Option<Endpoint> {
     let entries = |key: &str| {
         let entry = |entry: &str| {
             let (name, address) = entry.trim().split_once("://")?;
             let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
             Some((name.to_lowercase(), format!("{host}{address}").parse::<HostPort>().ok()?))
         };
-        given.get(key).map_or(Vec::new(), |value| value.text.split(',').filter_map(entry).collect())
+        user_config.get(key).map_or(Vec::new(), |value| value.text.split(',').filter_map(entry).collect())
     };
     let own_name = match port {
-        Port::Peer => given.get("controller.listener.names").map_or("controller", |value| &value.text),
+        Port::Peer => user_config.get("controller.listener.names").map_or("controller", |value| &value.text),
         _ => port.name(),
     };
     let (name, listen) = entries("listeners").into_iter().find(|(name, address)| {

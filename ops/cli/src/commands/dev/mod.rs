@@ -13,7 +13,6 @@ mod addresses;
 mod data_dir;
 mod demonstration;
 pub mod faults;
-mod given;
 mod lifetime;
 mod node_process;
 mod plan;
@@ -21,6 +20,7 @@ mod ready;
 mod report;
 mod security;
 mod supervisor;
+mod user_config;
 
 pub use demonstration::DevForwarder;
 
@@ -30,13 +30,13 @@ use crate::output::Output;
 use crate::signals::Signals;
 use addresses::{Reservations, parse_advertised_host, parse_host};
 use data_dir::DataDir;
-use given::Given;
 use lifetime::{StopWith, TemporaryDir};
 use plan::Plan;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use supervisor::Supervisor;
+use user_config::UserConfig;
 
 /// Run a cluster for development or tests on this machine until Ctrl-C
 ///
@@ -143,16 +143,16 @@ async fn run_cluster(args: DevArgs, declaration: Option<Declaration>, out: Outpu
     // First, because process 1 of a container does not get signals for which it has no handler.
     let signals = Signals::listen_as_server()?;
     let abandoned = lifetime::abandoned(&args.stop_with);
-    let given = Given::of_this_process(&args.node_flags);
+    let user_config = UserConfig::of_this_process(&args.node_flags);
     let temporary = args.temporary.then(TemporaryDir::create).transpose()?;
     let path = match (&temporary, &args.data_dir) {
         (Some(temporary), _) => temporary.path().to_owned(),
         (None, Some(path)) => path.clone(),
-        (None, None) => given.data_dir()?,
+        (None, None) => user_config.data_dir()?,
     };
     let mut dir = DataDir::open(&path)?;
     let mut reservations = Reservations::default();
-    let plan = Plan::new(&args, &path, given, &dir.node_states()?, &mut reservations)?;
+    let plan = Plan::new(&args, &path, user_config, &dir.node_states()?, &mut reservations)?;
     reservations.share();
     plan.check_ports()?;
     dir.create()?;

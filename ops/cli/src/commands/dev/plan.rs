@@ -4,8 +4,8 @@
 use super::DevArgs;
 use super::addresses::{self, Endpoint, Port, Reservations};
 use super::data_dir::{NodeState, NodeStates};
-use super::given::Given;
 use super::security::Security;
+use super::user_config::UserConfig;
 use crate::exit::{Exit, Failure};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
@@ -74,7 +74,7 @@ pub fn address_list(nodes: &[NodePlan], port: Port) -> String {
 pub struct Plan {
     pub data_dir: PathBuf,
     pub nodes: Vec<NodePlan>,
-    given: Given,
+    user_config: UserConfig,
     /// `None` for a plain cluster.
     pub security: Option<Security>,
     /// The route for faults; `None` without `--faults`.
@@ -89,12 +89,12 @@ impl Plan {
     pub fn new(
         args: &DevArgs,
         data_dir: &Path,
-        given: Given,
+        user_config: UserConfig,
         states: &NodeStates,
         reservations: &mut Reservations,
     ) -> Result<Plan, Failure> {
-        given.check(args.nodes)?;
-        let endpoints = addresses::of_nodes(args, &given, reservations)?;
+        user_config.check(args.nodes)?;
+        let endpoints = addresses::of_nodes(args, &user_config, reservations)?;
         let security = Security::of(data_dir, args.secure, args.convert, !states.is_empty())?;
         let state = |id: u64| states.get(&id).copied();
         let exists = states.values().any(|state| matches!(state, NodeState::Member | NodeState::Removed));
@@ -123,7 +123,7 @@ impl Plan {
         Ok(Plan {
             data_dir: data_dir.to_owned(),
             nodes,
-            given,
+            user_config,
             security,
             faults: addresses::of_faults(args, reservations)?,
             removed: (1..=last).filter(|id| is_removed(*id)).collect(),
@@ -133,7 +133,7 @@ impl Plan {
 
     /// Each node's share of the memory in bytes, unless the user has set it or there is only one node.
     pub fn memory_of_node(&self) -> Option<u64> {
-        let is_shared = self.nodes.len() > 1 && self.given.get("memory.limit.bytes").is_none();
+        let is_shared = self.nodes.len() > 1 && self.user_config.get("memory.limit.bytes").is_none();
         crate::limits::memory().filter(|_| is_shared).map(|memory| memory / self.nodes.len() as u64)
     }
 
@@ -144,7 +144,7 @@ impl Plan {
 
     /// Whether clients of this port use TLS.
     pub fn uses_tls(&self, port: Port) -> bool {
-        match self.given.get("tls.listeners") {
+        match self.user_config.get("tls.listeners") {
             Some(listeners) => listeners.text.to_lowercase().contains(port.name()),
             None => self.security.is_some(),
         }
@@ -153,14 +153,14 @@ impl Plan {
     /// Whether the user has configured encryption, logins or access rules, apart from `--secure`.
     pub fn has_security_of_user(&self) -> bool {
         let keys = ["tls.listeners", "client.authentication", "authorizer.enable", "authorizer.class.name"];
-        keys.into_iter().any(|key| self.given.get(key).is_some())
+        keys.into_iter().any(|key| self.user_config.get(key).is_some())
     }
 
     /// Returns a warning if other machines can use the cluster without authentication.
     pub fn warning(&self) -> Option<String> {
         let mut endpoints = self.nodes.iter().flat_map(|node| &node.endpoints).chain(&self.faults);
         let open = endpoints.find(|endpoint| endpoint.is_open_to_network())?;
-        let is_guarded = match self.given.get("client.authentication") {
+        let is_guarded = match self.user_config.get("client.authentication") {
             Some(value) => value.text.eq_ignore_ascii_case("required") && self.faults.is_none(),
             None => self.security.is_some(),
         };
@@ -217,7 +217,7 @@ impl Plan {
             let endpoint = node.endpoint(port);
             let advertise = format!("--advertise-{}", port.name());
             own.push((format!("--listen-{}", port.name()), endpoint.of_process().to_string()));
-            if endpoint.advertised != *endpoint.of_process() || self.given.get(&advertise).is_some() {
+            if endpoint.advertised != *endpoint.of_process() || self.user_config.get(&advertise).is_some() {
                 own.push((advertise, node.address(port)));
             }
         }
@@ -236,9 +236,9 @@ impl Plan {
         let defaults = [("--remote-log-location", bucket.display().to_string())].into_iter().chain(defaults);
         let security = self.security.iter().flat_map(|security| security.flags(node.id));
         // As flags, they would override the user's variables and file.
-        let unset = defaults.chain(security).filter(|(flag, _)| self.given.get(flag).is_none());
+        let unset = defaults.chain(security).filter(|(flag, _)| self.user_config.get(flag).is_none());
         own.extend(unset.map(|(flag, value)| (flag.to_owned(), value)));
-        let of_user = self.given.arguments_without(|flag| own.iter().any(|(own, _)| own == flag));
+        let of_user = self.user_config.arguments_without(|flag| own.iter().any(|(own, _)| own == flag));
         let own = own.into_iter().flat_map(|(flag, value)| [flag, value]);
         std::iter::once("serve".to_owned()).chain(own).chain(of_user).collect()
     }
@@ -264,8 +264,8 @@ mod tests {
         let cli = Cli::try_parse_from(format!("strandline dev {line}").split_whitespace()).unwrap();
         let Command::Dev(args) = cli.command else { unreachable!("the line says dev") };
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let given = Given::new(variables, &args.node_flags);
-        Plan::new(&args, Path::new("d"), given, states, &mut Reservations::default())
+        let user_config = UserConfig::new(variables, &args.node_flags);
+        Plan::new(&args, Path::new("d"), user_config, states, &mut Reservations::default())
     }
 
     fn fresh(line: &str) -> Result<Plan, Failure> {

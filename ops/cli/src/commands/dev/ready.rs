@@ -1,4 +1,4 @@
-//! Readiness of the cluster: every node answers, knows a metadata leader, and sees every node unfenced.
+//! Readiness of the cluster: every node responds, knows a metadata leader, and sees every node unfenced.
 
 use super::addresses::Port;
 use super::plan::{NodePlan, address_list};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// Interval between requests to a node. A start takes some hundred milliseconds.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time limit of one request. On a crowded machine, a short one would never be met, and its retries would add load.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the command reports that the cluster is not ready, and why.
 const NOT_READY_AFTER: Duration = Duration::from_secs(20);
 
@@ -126,9 +126,9 @@ pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder 
             None => Box::pin(std::future::ready(Err(std::io::ErrorKind::ConnectionRefused.into()))),
         }))
         .client_id("strandline-dev")
-        .connect_timeout(ANSWER_TIMEOUT)
-        .request_timeout(ANSWER_TIMEOUT)
-        .operation_timeout(ANSWER_TIMEOUT)
+        .connect_timeout(RESPONSE_TIMEOUT)
+        .request_timeout(RESPONSE_TIMEOUT)
+        .operation_timeout(RESPONSE_TIMEOUT)
         .retry_backoff(POLL_INTERVAL, POLL_INTERVAL)
 }
 

@@ -91,10 +91,10 @@ enum Item {
 /// Prints events on a thread of its own. A test that has its addresses reads no further, and neither a full nor a
 /// closed pipe may stop its cluster.
 #[derive(Clone, Debug)]
-pub struct Events(mpsc::Sender<Item>);
+pub struct EventPrinter(mpsc::Sender<Item>);
 
-impl Events {
-    pub fn start(out: Output) -> Events {
+impl EventPrinter {
+    pub fn start(out: Output) -> EventPrinter {
         let (sender, mut items) = mpsc::channel(EVENTS_MAX);
         std::thread::spawn(move || {
             while let Some(item) = items.blocking_recv() {
@@ -104,7 +104,7 @@ impl Events {
                 }
             }
         });
-        Events(sender)
+        EventPrinter(sender)
     }
 
     /// Prints `document` with `--json`, and `text` otherwise.

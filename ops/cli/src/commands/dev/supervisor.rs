@@ -3,12 +3,12 @@
 use super::DevArgs;
 use super::data_dir::DataDir;
 use super::demonstration::DemoServer;
-use super::faults::{Condition, Network, Order, Route, proxy};
+use super::faults::{Network, NodeFaults, ProcessFault, Route, proxy};
 use super::lifetime::reap_orphans;
 use super::node_process::{NodeProcess, NodeSignal};
 use super::plan::{NodePlan, Plan};
 use super::ready;
-use super::report::{self, Events};
+use super::report::{self, EventPrinter};
 use crate::commands::apply::Declaration;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -40,7 +40,7 @@ pub enum Event {
     /// The cluster serves, but its users cannot be created, or the file of `--apply` is refused.
     Unusable(Failure),
     /// A fault for the node with this id.
-    Order(Order, u64),
+    ProcessFault(ProcessFault, u64),
 }
 
 /// A node of the plan.
@@ -59,7 +59,7 @@ pub struct Supervisor {
     /// Whether the data is removed at the end, so that a clean stop would only take time.
     temporary: bool,
     out: Output,
-    printed: Events,
+    printed: EventPrinter,
     /// In the order of the plan.
     nodes: Vec<Node>,
     /// Number of dead nodes that will be started again.
@@ -86,7 +86,7 @@ impl Supervisor {
         let begun = Instant::now();
         let (sender, events) = mpsc::unbounded_channel();
         let (members, expected) = watch::channel(plan.nodes.clone());
-        let printed = Events::start(out);
+        let printed = EventPrinter::start(out);
         let network = Network::new(plan.nodes.iter().map(|node| node.id), printed.clone());
         let mut supervisor = Supervisor {
             route: Route::bind(&plan, &network, &sender)?,
@@ -109,7 +109,7 @@ impl Supervisor {
             supervisor.spawn(node)?;
         }
         let Supervisor { plan, dir, network, sender, .. } = &supervisor;
-        report::started(out, plan, |id| network.condition(id).pid)?;
+        report::started(out, plan, |id| network.faults_of(id).pid)?;
         for id in &plan.idle {
             out.remark(&format!(
                 "{} is not started: --nodes is lower than {id}",
@@ -133,7 +133,7 @@ impl Supervisor {
             let _ = sender.send(Event::Died { node, pid, status });
         })?;
         let pid = process.pid;
-        self.network.change(plan.id, |condition| condition.pid = Some(pid));
+        self.network.change(plan.id, |faults| faults.pid = Some(pid));
         self.nodes[node] = Node { process: Some(process), proxies };
         Ok(pid)
     }
@@ -187,7 +187,7 @@ impl Supervisor {
                     tokio::spawn(route.serve());
                 }
                 self.printed.flush().await;
-                let pid = |id| self.network.condition(id).pid;
+                let pid = |id| self.network.faults_of(id).pid;
                 report::ready(self.out, &self.plan, &self.members.borrow(), pid, after)
             }
             Event::NotReady(why) => {
@@ -195,26 +195,26 @@ impl Supervisor {
                 Ok(())
             }
             Event::Unusable(failure) => Err(failure),
-            Event::Order(order, id) => self.carry_out(order, id).await,
+            Event::ProcessFault(fault, id) => self.carry_out(fault, id).await,
         }
     }
 
-    async fn carry_out(&mut self, order: Order, id: u64) -> Result<(), Failure> {
+    async fn carry_out(&mut self, fault: ProcessFault, id: u64) -> Result<(), Failure> {
         let node =
             self.plan.nodes.iter().position(|node| node.id == id).expect("orders are for planned nodes");
-        let signal = match order {
-            Order::Kill => {
+        let signal = match fault {
+            ProcessFault::Kill => {
                 // First, because the other nodes probe its port as soon as their connections break.
                 self.nodes[node].proxies.shutdown().await;
-                self.network.change(id, |condition| condition.killed = true);
+                self.network.change(id, |faults| faults.killed = true);
                 NodeSignal::Kill
             }
-            Order::Freeze => {
-                self.network.change(id, |condition| condition.frozen = condition.pid.is_some());
+            ProcessFault::Freeze => {
+                self.network.change(id, |faults| faults.frozen = faults.pid.is_some());
                 NodeSignal::Freeze
             }
-            Order::Heal => {
-                self.network.change(id, Condition::heal);
+            ProcessFault::Heal => {
+                self.network.change(id, NodeFaults::heal);
                 self.start_again(node)?;
                 NodeSignal::Continue
             }
@@ -230,7 +230,7 @@ impl Supervisor {
         let id = plan.id;
         let process = self.nodes[node].process.take().expect("a node dies once");
         plan.remove_pid(pid);
-        self.network.change(id, |condition| (condition.pid, condition.frozen) = (None, false));
+        self.network.change(id, |faults| (faults.pid, faults.frozen) = (None, false));
         if status.code() == Some(Exit::Removed as i32) {
             self.dir.mark_removed(id)?;
             self.members.send_modify(|members| members.retain(|member| member.id != id));
@@ -249,7 +249,7 @@ impl Supervisor {
             return Err(Failure::new(exit, what.trim_end()));
         }
         let mut text = format!("node {id} (pid {pid}) died: {status}");
-        if let Some(pause) = self.restart_after.filter(|_| !self.network.condition(id).killed) {
+        if let Some(pause) = self.restart_after.filter(|_| !self.network.faults_of(id).killed) {
             text = format!("{text}; starting it again in {} s", pause.as_secs_f64());
             self.restarting += 1;
             let sender = self.sender.clone();
@@ -268,7 +268,7 @@ impl Supervisor {
     }
 
     fn check_any_left(&self) -> Result<(), Failure> {
-        let may_be_healed = self.network.state().nodes.values().any(|condition| condition.killed);
+        let may_be_healed = self.network.state().nodes.values().any(|faults| faults.killed);
         if self.restarting == 0 && self.processes().next().is_none() && !may_be_healed {
             return Err(Failure::new(Exit::Failure, "no node is left running"));
         }
@@ -278,7 +278,7 @@ impl Supervisor {
     /// Starts a dead member, unless a fault keeps it down.
     fn start_again(&mut self, node: usize) -> Result<(), Failure> {
         let id = self.plan.nodes[node].id;
-        let may_run = self.network.state().nodes.get(&id).is_some_and(|condition| !condition.killed);
+        let may_run = self.network.state().nodes.get(&id).is_some_and(|faults| !faults.killed);
         if may_run && self.nodes[node].process.is_none() {
             let pid = self.spawn(node)?;
             let text = format!("node {id} started again (pid {pid})");
@@ -292,7 +292,7 @@ impl Supervisor {
         let running = self.processes().count();
         self.out.remark(&format!("stopping {running} node{}", if running == 1 { "" } else { "s" }));
         // A clean stop needs the network and a running process.
-        self.plan.nodes.iter().for_each(|node| self.network.change(node.id, Condition::heal));
+        self.plan.nodes.iter().for_each(|node| self.network.change(node.id, NodeFaults::heal));
         // The demonstration's lease is part of the data, and a frozen node would delay its release.
         if let Some(demo) = self.demo.as_ref().filter(|_| !self.temporary) {
             self.signal_all(NodeSignal::Continue);

@@ -1,4 +1,4 @@
-//! `strandline ingest webhooks`: the state of the webhooks, and their dead ends.
+//! `strandline ingest webhooks`: the state of the webhooks, and their dead-letter queues.
 
 use crate::cli::Global;
 use crate::commands::connect;
@@ -57,12 +57,12 @@ Examples:
     },
     /// Send messages of the dead-letter queue again
     #[command(after_help = "Example:\n    strandline ingest webhooks retry ops --all")]
-    Retry(Choice),
+    Retry(MessageArgs),
     /// Remove messages from the dead-letter queue without sending them
     #[command(after_help = "Example:\n    strandline ingest webhooks discard ops --all --tenant acme")]
     Discard {
         #[command(flatten)]
-        choice: Choice,
+        choice: MessageArgs,
         /// Only count the messages
         #[arg(long)]
         dry_run: bool,
@@ -83,7 +83,7 @@ Examples:
 
 /// Messages in the dead end of a webhook.
 #[derive(Debug, clap::Args)]
-pub struct Choice {
+pub struct MessageArgs {
     /// Name of the webhook
     name: String,
     /// Id of one message
@@ -97,7 +97,7 @@ pub struct Choice {
     tenant: Option<Tenant>,
 }
 
-impl Choice {
+impl MessageArgs {
     fn selection<'a>(&'a self, rules: &'a [WebhookRule]) -> Result<Selection<'a>, Failure> {
         let tenant = self.tenant.as_ref();
         let id = self.id.as_deref();

@@ -253,12 +253,12 @@ pub async fn run(command: MirrorCommand, global: &Global, out: Output) -> Result
 
 impl PrimaryArgs {
     async fn connect(&self, global: &Global) -> Result<Admin, Failure> {
-        let mut there = Global { bootstrap: self.from.clone().unwrap_or_default(), ..global.clone() };
-        there.may_choose_node = false;
+        let mut remote = Global { bootstrap: self.from.clone().unwrap_or_default(), ..global.clone() };
+        remote.may_choose_node = false;
         if let Some(file) = &self.from_client_config {
-            there.login = LoginArgs::of_file(file);
+            remote.login = LoginArgs::of_file(file);
         }
-        let client = connect(&there).await.map_err(|failure| {
+        let client = connect(&remote).await.map_err(|failure| {
             failure.context("--from").hint(
                 "--from takes the gRPC addresses of the other cluster, and --from-client-config the credentials for it",
             )

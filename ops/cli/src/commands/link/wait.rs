@@ -121,7 +121,7 @@ pub(super) async fn for_first_pass(
     link: &str,
     no_wait: bool,
 ) -> Result<LinkStatus, Failure> {
-    let mut copied = Copied::default();
+    let mut copied = CaughtUpPartitions::default();
     let mut count = 0;
     let mut grown = Instant::now();
     poll(session, link, |status, elapsed| {
@@ -143,7 +143,7 @@ pub(super) async fn until_listed(session: &Session, link: &str) -> Result<LinkSt
 
 /// Waits until these topics are copying, and have the records that the other side had at the call.
 pub(super) async fn until_copying(session: &Session, link: &str, topics: &[String]) -> Result<(), Failure> {
-    let mut copied = Copied::default();
+    let mut copied = CaughtUpPartitions::default();
     let last = poll(session, link, |status, elapsed| {
         let mut found = among(status, topics);
         found.retain(|topic| topic.state == LinkState::Copying);
@@ -159,7 +159,7 @@ pub(super) async fn until_copied(
     link: &str,
     limit: Duration,
 ) -> Result<LinkStatus, Failure> {
-    let mut copied = Copied::default();
+    let mut copied = CaughtUpPartitions::default();
     poll(session, link, |status, elapsed| {
         let goes_back = status.way_back || status.settings.kind != LinkKind::Kafka;
         // The leaders of an open topic report a safe offset unless it has no way back.
@@ -180,9 +180,9 @@ pub(super) async fn until_copied(
 
 /// The partitions whose copy was seen to have every record from before a wait began.
 #[derive(Default)]
-struct Copied(BTreeSet<(String, i32)>);
+struct CaughtUpPartitions(BTreeSet<(String, i32)>);
 
-impl Copied {
+impl CaughtUpPartitions {
     /// Whether all partitions that have not stopped are among them. `elapsed` is the age of the wait.
     fn has_all<'a>(&mut self, topics: impl IntoIterator<Item = &'a LinkTopic>, elapsed: Duration) -> bool {
         let mut has_all = true;

@@ -4,8 +4,8 @@
 //! A file is read twice: the first time to find errors before anything is written, the decimal sign of its
 //! amounts and the order of its dates. So is a pipe that ends soon. Other input can be read only once.
 
-use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
+use super::read_ahead::{self, PipeInput};
 use super::records::Destination;
 use crate::pipeline::{ColumnChoice, DateOrder, Rules, Table, splits_exports};
 use bytes::Bytes;
@@ -17,7 +17,9 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom}
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_input::{CheckedReader, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp};
+use strandline_input::{
+    CheckedReader, Decimals, DecodingReader, Encoding, OpenedFile, Rows, UnpackError, otlp,
+};
 use tokio::sync::{mpsc, oneshot};
 
 /// How to name the encoding, for messages.
@@ -73,18 +75,18 @@ pub fn read_in_background(
     sheet: Option<String>,
     columns: Columns,
     blocks: mpsc::Sender<Block>,
-    findings: oneshot::Sender<Findings>,
+    findings: oneshot::Sender<InputSummary>,
 ) {
     lines::in_background(move || {
         let send = |block: Bytes| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
         let sheet = sheet.as_deref();
         let read_it = || match file_of(&io::stdin())? {
             Some(file) => read_twice(file, encoding, sheet, &columns, send),
-            None => match ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
-                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, send),
-                Piped::Open(pipe) => match open(pipe, sheet)? {
-                    Opened::Table(table) => read_twice(Cursor::new(table), None, None, &columns, send),
-                    Opened::Stream(text) => {
+            None => match read_ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
+                PipeInput::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, send),
+                PipeInput::Open(pipe) => match open(pipe, sheet)? {
+                    OpenedFile::Table(table) => read_twice(Cursor::new(table), None, None, &columns, send),
+                    OpenedFile::Stream(text) => {
                         read(text_of(text, encoding), &columns, Decimals::Unknown, None, send)
                     }
                 },
@@ -105,11 +107,11 @@ fn read_twice(
     sheet: Option<&str>,
     columns: &Columns,
     send: impl FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<Findings> {
+) -> io::Result<InputSummary> {
     let start = input.stream_position()?;
     let text = match open(&mut input, sheet)? {
-        Opened::Table(table) => return read_twice(Cursor::new(table), None, None, columns, send),
-        Opened::Stream(text) => text,
+        OpenedFile::Table(table) => return read_twice(Cursor::new(table), None, None, columns, send),
+        OpenedFile::Stream(text) => text,
     };
     let mut number = 0_u64;
     let look = |block: Bytes| -> io::Result<()> {
@@ -122,7 +124,7 @@ fn read_twice(
         }
         Ok(())
     };
-    let Findings { decimals, dates, has_ambiguous_amount, .. } =
+    let InputSummary { decimals, dates, has_ambiguous_amount, .. } =
         read(text_of(text, encoding), columns, Decimals::Known(None), None, look)?;
     if has_ambiguous_amount && decimals != Decimals::Known(None) {
         // A row of totals may add up only now that the amounts have their true values.
@@ -141,16 +143,16 @@ fn reopen<'a>(
 ) -> io::Result<Box<dyn Read + 'a>> {
     input.seek(SeekFrom::Start(start))?;
     match open(input, sheet)? {
-        Opened::Stream(text) => Ok(text),
-        Opened::Table(_) => Err(io::Error::other("the file has changed while it was read")),
+        OpenedFile::Stream(text) => Ok(text),
+        OpenedFile::Table(_) => Err(io::Error::other("the file has changed while it was read")),
     }
 }
 
 /// Unpacks the input if it is compressed or a workbook.
-fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<Opened<'a>> {
+fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<OpenedFile<'a>> {
     strandline_input::open(input, sheet).map_err(|error| {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(Unreadable::Sheet(why)) => {
+            Some(UnpackError::Sheet(why)) => {
                 io::Error::new(error.kind(), format!("{why}; name the sheet with --sheet"))
             }
             _ => error,
@@ -170,7 +172,7 @@ fn text_of(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRea
 
 /// Facts about input that has been read.
 #[derive(Default)]
-pub struct Findings {
+pub struct InputSummary {
     /// The decimal sign of the amounts of a table, if a cell shows it.
     decimals: Decimals,
     /// Likewise, the order of day and month.
@@ -189,10 +191,10 @@ fn read(
     decimals: Decimals,
     dates: Option<DateOrder>,
     mut send: impl FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<Findings> {
+) -> io::Result<InputSummary> {
     let splits_exports = columns.rules().is_some_and(splits_exports);
     let mut send = |block: Bytes| send(if splits_exports { without_exports(block)? } else { block });
-    let mut findings = Findings::default();
+    let mut findings = InputSummary::default();
     match first_byte(&mut input)? {
         None => {}
         Some(b'[' | b'{') if matches!(columns, Columns::Of(_, named) if *named != ColumnArgs::default()) => {

@@ -123,9 +123,9 @@ mod tests {
     }
 
     /// Returns at most this many bytes per read.
-    struct Trickle<'a>(&'a [u8], usize);
+    struct ShortReader<'a>(&'a [u8], usize);
 
-    impl Read for Trickle<'_> {
+    impl Read for ShortReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let count = self.1.min(buffer.len()).min(self.0.len());
             buffer[..count].copy_from_slice(&self.0[..count]);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     fn blocks(input: &[u8], a_read: usize) -> Vec<Bytes> {
-        let mut reader = Blocks::new(Trickle(input, a_read));
+        let mut reader = Blocks::new(ShortReader(input, a_read));
         std::iter::from_fn(|| reader.next().unwrap()).collect()
     }
 

@@ -10,10 +10,10 @@
 //! at the first line whose delivery fails. The topic then has everything that was read before it, apart from
 //! lines that were in flight at that moment.
 
-mod ahead;
 mod encode;
 mod events;
 mod lines;
+mod read_ahead;
 mod records;
 mod retention;
 mod tally;
@@ -26,10 +26,10 @@ use crate::output::{Output, grouped, human_bytes};
 use crate::pipeline::{EVENTS, Upload, pipeline_rules};
 use crate::producer_args::ProducerArgs;
 use crate::record_format::unescape;
-use crate::signals::{Signals, Stop};
+use crate::signals::{Signals, StopSignal};
 use bytes::Bytes;
 use encode::{Encoder, EncodingArgs};
-use events::{ColumnArgs, Columns, Findings};
+use events::{ColumnArgs, Columns, InputSummary};
 use lines::{Block, Splitter};
 use records::{Destination, RecordMaker, parse_header};
 use retention::Retention;
@@ -263,7 +263,7 @@ async fn check_delay(client: &Client, topic: &str, delay: Duration) -> Result<()
 async fn close(
     producer: &Producer,
     signals: &mut Signals,
-    stopped: Option<Stop>,
+    stopped: Option<StopSignal>,
     counts: &Counts,
     out: Output,
 ) -> Result<(), Error> {
@@ -369,8 +369,8 @@ async fn send_all(
                 None => Record::from(draft),
             };
             if let Some(delay) = args.delay {
-                let now_ms = jiff::Timestamp::now().as_millisecond();
-                record = record.deliver_at_ms(now_ms.saturating_add(delay.as_millis() as i64));
+                let wall_ms = jiff::Timestamp::now().as_millisecond();
+                record = record.deliver_at_ms(wall_ms.saturating_add(delay.as_millis() as i64));
             }
             match producer.send(record).await {
                 Ok(handle) => sent.push((handle, bytes)),
@@ -392,9 +392,9 @@ async fn send_all(
 fn summary(
     counts: &Counts,
     elapsed: Duration,
-    stopped: Option<Stop>,
+    stopped: Option<StopSignal>,
     upload: Option<&Upload<'_>>,
-    findings: Findings,
+    findings: InputSummary,
     out: Output,
 ) -> Result<(), Failure> {
     let seconds = elapsed.as_secs_f64().max(1e-9);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::Header;
 use strandline_client::schemas::codec::Codec;
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 use strandline_operations::event::ExportedRecord;
 
 /// The first bytes of files that have no lines, what they are, and how to read them.
@@ -56,7 +56,7 @@ pub struct RecordMaker<'a> {
 
 impl RecordMaker<'_> {
     /// Returns the record for a line, which was split at the key separator.
-    pub async fn make(&self, key: Option<Bytes>, value: Bytes) -> Result<Draft, Failure> {
+    pub async fn make(&self, key: Option<Bytes>, value: Bytes) -> Result<RecordDraft, Failure> {
         let mut record = if self.kind == Input::Records {
             let invalid = |why: String| Failure::new(Exit::Failure, why);
             self.destination.read(&value).map_err(invalid)?.encode(&self.codec).await.map_err(invalid)?
@@ -64,7 +64,7 @@ impl RecordMaker<'_> {
             let is_tombstone = self.args.tombstones && key.is_some() && value.is_empty();
             let topic = self.destination.topic.clone();
             let value = (!is_tombstone).then_some(value);
-            Draft {
+            RecordDraft {
                 topic,
                 partition: None,
                 key,

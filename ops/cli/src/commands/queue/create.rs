@@ -8,7 +8,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_operations::queues::{self, NewQueue, fate};
+use strandline_operations::queues::{self, NewQueue, describe_dead_letters};
 
 /// Create a share group on a topic, with a dead-letter topic
 ///
@@ -77,10 +77,10 @@ pub async fn run(
     for warning in &creation.warnings {
         Output { json: false }.remark(&format!("warning: {warning}"));
     }
-    let fate = fate(creation.dead_letter_topic.as_deref());
+    let dead_letters = describe_dead_letters(creation.dead_letter_topic.as_deref());
     if !creation.is_new {
         let document = json!({ "topic": topic, "group": group, "created": false });
-        return out.show(&document, || format!("group {group} reads topic {topic} already; {fate}"));
+        return out.show(&document, || format!("group {group} reads topic {topic} already; {dead_letters}"));
     }
     let document = json!({
         "topic": topic, "group": group, "dead_letter_topic": creation.dead_letter_topic,
@@ -89,7 +89,7 @@ pub async fn run(
     out.show(&document, || {
         let mut lines: Vec<String> =
             creation.created_topics.iter().map(|name| format!("created topic {name}")).collect();
-        lines.push(format!("group {group} reads topic {topic}; {fate}"));
+        lines.push(format!("group {group} reads topic {topic}; {dead_letters}"));
         lines.join("\n")
     })
 }

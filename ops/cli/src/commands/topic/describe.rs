@@ -21,7 +21,7 @@ const ALWAYS_LISTED: [&str; 4] = ["cleanup.policy", "min.insync.replicas", "rete
 
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
-    let intended = Intended::ask(admin, &[]).await;
+    let intended = IntendedReplicas::ask(admin, &[]).await;
     let summaries: Vec<Value> = topics.iter().map(|topic| summary(topic, &intended)).collect();
     out.show(&summaries, || listing(&topics, &intended))
 }
@@ -41,7 +41,7 @@ pub async fn show(
         }
         configs => configs?,
     };
-    let intended = Intended::ask(admin, &[name]).await;
+    let intended = IntendedReplicas::ask(admin, &[name]).await;
     let offsets = if no_offsets { Offsets::default() } else { Offsets::ask(admin, &topic).await };
     let mut document = document(&topic, &configs, &offsets, &intended);
     // Scripts search the output for any setting.
@@ -65,12 +65,12 @@ pub async fn show(
 
 /// How many replicas each partition should have, by topic.
 #[derive(Default)]
-struct Intended(BTreeMap<String, Vec<u32>>);
+struct IntendedReplicas(BTreeMap<String, Vec<u32>>);
 
-impl Intended {
+impl IntendedReplicas {
     /// Nodes of an older release do not know it. The present replicas then count as the intended ones.
-    async fn ask(admin: &Admin, topics: &[&str]) -> Intended {
-        Intended(admin.intended_replicas(topics).await.unwrap_or_default())
+    async fn ask(admin: &Admin, topics: &[&str]) -> IntendedReplicas {
+        IntendedReplicas(admin.intended_replicas(topics).await.unwrap_or_default())
     }
 
     fn of(&self, topic: &TopicDescription, partition: &PartitionDescription) -> usize {
@@ -84,7 +84,7 @@ impl Intended {
     }
 }
 
-/// Log start offset and high watermark of each partition whose leader answered.
+/// Log start offset and high watermark of each partition whose leader responded.
 #[derive(Default)]
 struct Offsets {
     start: BTreeMap<TopicPartition, ListedOffset>,
@@ -92,7 +92,7 @@ struct Offsets {
 }
 
 impl Offsets {
-    /// Asks the leaders. Partitions without a leader, or with one that does not answer, are left out, so that the
+    /// Asks the leaders. Partitions without a leader, or with one that does not respond, are left out, so that the
     /// others are still shown.
     async fn ask(admin: &Admin, topic: &TopicDescription) -> Offsets {
         let mut led = BTreeMap::<u64, Vec<TopicPartition>>::new();
@@ -125,7 +125,7 @@ fn replication(topic: &TopicDescription) -> usize {
     topic.partitions.first().map_or(0, |p| p.replicas.len())
 }
 
-fn under_replicated(topic: &TopicDescription, intended: &Intended) -> usize {
+fn under_replicated(topic: &TopicDescription, intended: &IntendedReplicas) -> usize {
     topic.partitions.iter().filter(|p| p.isr.len() < intended.of(topic, p)).count()
 }
 
@@ -133,7 +133,7 @@ fn leaderless(topic: &TopicDescription) -> usize {
     topic.partitions.iter().filter(|p| p.leader.is_none()).count()
 }
 
-fn summary(topic: &TopicDescription, intended: &Intended) -> Value {
+fn summary(topic: &TopicDescription, intended: &IntendedReplicas) -> Value {
     json!({
         "name": &*topic.name, "id": topic.id.to_string(), "partitions": topic.partitions.len(),
         "replication_factor": replication(topic), "intended_replicas": intended.largest(topic),
@@ -142,7 +142,7 @@ fn summary(topic: &TopicDescription, intended: &Intended) -> Value {
     })
 }
 
-fn listing(topics: &[TopicDescription], intended: &Intended) -> String {
+fn listing(topics: &[TopicDescription], intended: &IntendedReplicas) -> String {
     let rows = topics.iter().map(|topic| {
         [
             topic.name.to_string(),
@@ -160,7 +160,7 @@ fn document(
     topic: &TopicDescription,
     configs: &[TopicConfig],
     offsets: &Offsets,
-    intended: &Intended,
+    intended: &IntendedReplicas,
 ) -> Value {
     let partitions: Vec<Value> = topic
         .partitions
@@ -203,7 +203,12 @@ fn in_effect(config: &TopicConfig, topic: &TopicDescription) -> String {
     limited.into_owned()
 }
 
-fn page(topic: &TopicDescription, configs: &[TopicConfig], offsets: &Offsets, intended: &Intended) -> String {
+fn page(
+    topic: &TopicDescription,
+    configs: &[TopicConfig],
+    offsets: &Offsets,
+    intended: &IntendedReplicas,
+) -> String {
     let counts: Vec<Option<i64>> = topic
         .partitions
         .iter()
@@ -295,7 +300,7 @@ mod tests {
         };
         let stored = format!("{STORED_ONLY}, for tools that set it.");
         let configs = [config("segment.ms", "Closes segments."), config("flush.messages", &stored)];
-        let none = Intended::default();
+        let none = IntendedReplicas::default();
         let text = page(&topic, &configs, &offsets, &none);
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(rows.contains(&vec!["0", "1", "4", "1,2,3", "1,2,3", "-", "10", "25"]), "{text}");
@@ -329,8 +334,8 @@ mod tests {
             partitions: vec![partition],
             configs: BTreeMap::new(),
         };
-        assert_eq!(under_replicated(&topic, &Intended::default()), 0);
-        let intended = Intended([("t".to_owned(), vec![3])].into());
+        assert_eq!(under_replicated(&topic, &IntendedReplicas::default()), 0);
+        let intended = IntendedReplicas([("t".to_owned(), vec![3])].into());
         assert_eq!((under_replicated(&topic, &intended), intended.largest(&topic)), (1, 3));
     }
 }

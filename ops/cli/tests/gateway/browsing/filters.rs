@@ -1,6 +1,6 @@
 //! Filters select the same records over HTTP and on the command line.
 
-use super::Site;
+use super::Deployment;
 use serde_json::{Value, json};
 
 /// Filters, and the offsets that they select.
@@ -37,10 +37,10 @@ const SELECTIONS: &[(&str, &[i64])] = &[
 
 #[test]
 fn http_and_the_command_line_select_the_same_records() {
-    let site = Site::start(&[]);
-    site.create("t", 1);
+    let deployment = Deployment::start(&[]);
+    deployment.create("t", 1);
     let schema = r#"{"type":"record","name":"O","fields":[{"name":"name","type":"string"},{"name":"total","type":"long"}]}"#;
-    site.send("POST", "/subjects/t-value/versions", &json!({ "schema": schema })).expect(200);
+    deployment.send("POST", "/subjects/t-value/versions", &json!({ "schema": schema })).expect(200);
     let text = |key: Value, text: &str| json!({ "key": key, "value": text, "valueEncoding": "text" });
     let mut first = text(
         json!("user-1"),
@@ -48,7 +48,7 @@ fn http_and_the_command_line_select_the_same_records() {
     );
     first["headers"] = json!({ "source": "web" });
     let escaped = r#"{"name":"Caf\u00e9 a\/b \ud83d\ude00","st\u0061tus":"p\u0061id","total":"99","id":9007199254740992}"#;
-    site.write(
+    deployment.write(
         "t",
         [
             first,
@@ -65,23 +65,24 @@ fn http_and_the_command_line_select_the_same_records() {
         ],
     );
     for (filter, expected) in SELECTIONS {
-        let responses = site.search_all("t", json!({ "filter": filter, "order": "oldest" }));
+        let responses = deployment.search_all("t", json!({ "filter": filter, "order": "oldest" }));
         let records = responses.iter().flat_map(|response| response["records"].as_array().expect("records"));
         let offsets: Vec<i64> = records.filter_map(|record| record["offset"].as_i64()).collect();
         assert_eq!(offsets, *expected, "{filter}");
-        let lines = site.dev.ok(&["consume", "t", "--exit-at-end", "--format", "%o", "--filter", filter]);
+        let lines =
+            deployment.dev.ok(&["consume", "t", "--exit-at-end", "--format", "%o", "--filter", filter]);
         let offsets: Vec<i64> = lines.lines().map(|line| line.parse().expect("an offset")).collect();
         assert_eq!(offsets, *expected, "consume --filter {filter}");
     }
-    let decoded = site.search("t", &json!({ "filter": "value.total=500" })).expect(200);
+    let decoded = deployment.search("t", &json!({ "filter": "value.total=500" })).expect(200);
     assert_eq!(decoded["records"][0]["value"]["decoded"], r#"{"name":"acme","total":500}"#);
     assert_eq!(decoded["undecoded"], 1);
 
     // A limit counts matches, and a group continues behind the last one.
     let one = ["consume", "t", "--format", "%o", "--filter", "acme", "--max-messages", "1"];
-    assert_eq!(site.dev.ok(&one), "0\n");
+    assert_eq!(deployment.dev.ok(&one), "0\n");
     let in_group = [&one[..], &["--group", "g"]].concat();
-    assert_eq!([site.dev.ok(&in_group), site.dev.ok(&in_group)], ["0\n", "3\n"]);
+    assert_eq!([deployment.dev.ok(&in_group), deployment.dev.ok(&in_group)], ["0\n", "3\n"]);
 
     for (filter, says) in [
         ("status=paid", "write value.status=paid"),
@@ -92,8 +93,8 @@ fn http_and_the_command_line_select_the_same_records() {
         ("a OR b", "all terms must match"),
         ("value~(", "not a valid regular expression"),
     ] {
-        let problem = site.search("t", &json!({ "filter": filter })).expect(400);
+        let problem = deployment.search("t", &json!({ "filter": filter })).expect(400);
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(says)), "{problem}");
-        site.dev.cli().refuses(&["consume", "t", "--filter", filter], "", 2, &[says]);
+        deployment.dev.cli().refuses(&["consume", "t", "--filter", filter], "", 2, &[says]);
     }
 }

@@ -2,29 +2,29 @@
 
 mod administration;
 mod filters;
-mod rights;
+mod permissions;
 mod search;
 
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
 
 /// One node with its gateway.
-struct Site {
+struct Deployment {
     dev: Dev,
 }
 
-impl Site {
-    fn start(flags: &[&str]) -> Site {
-        let site = Site { dev: Dev::start_with(1, flags) };
-        wait_for("the gateway to be ready", || site.get("/readyz").status == 200);
-        site
+impl Deployment {
+    fn start(flags: &[&str]) -> Deployment {
+        let deployment = Deployment { dev: Dev::start_with(1, flags) };
+        wait_for("the gateway to be ready", || deployment.get("/readyz").status == 200);
+        deployment
     }
 
-    fn get(&self, path: &str) -> http::Answer {
+    fn get(&self, path: &str) -> http::Response {
         http::get(&self.dev.http(1), path)
     }
 
-    fn send(&self, method: &str, path: &str, body: &Value) -> http::Answer {
+    fn send(&self, method: &str, path: &str, body: &Value) -> http::Response {
         http::request(&self.dev.http(1), method, path, &["content-type: application/json"], &body.to_string())
     }
 
@@ -37,11 +37,11 @@ impl Site {
         self.send("POST", &format!("/v1/topics/{topic}/records"), &events.into_iter().collect()).expect(200);
     }
 
-    fn search(&self, topic: &str, request: &Value) -> http::Answer {
+    fn search(&self, topic: &str, request: &Value) -> http::Response {
         self.send("POST", &format!("/v1/topics/{topic}/search"), request)
     }
 
-    /// Continues a search to its end, and returns all answers.
+    /// Continues a search to its end, and returns all responses.
     fn search_all(&self, topic: &str, mut request: Value) -> Vec<Value> {
         let mut responses = Vec::new();
         loop {

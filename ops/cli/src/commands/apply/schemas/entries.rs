@@ -1,6 +1,6 @@
 //! Reads and writes the entries of the section.
 
-use super::Members;
+use super::ScopeConfig;
 use super::registry::{Registry, StoredVersion};
 use crate::commands::apply::declaration::{Prefixes, declare, read_named_file};
 use crate::commands::apply::document::{Fields, Location, Node, TableBuilder};
@@ -20,12 +20,12 @@ const VERSION_KEYS: [&str; 8] =
     ["file", "text", "type", "references", "version", "unchecked", "metadata", "rule_set"];
 
 /// Checks metadata or a rule set, and returns the text that the registry would store.
-type StoredForm = fn(&str) -> Result<Arc<str>, String>;
+type Normalizer = fn(&str) -> Result<Arc<str>, String>;
 
 /// A subject of the file, or a context, which has only settings.
 pub struct DeclaredSubject {
     pub location: Location,
-    pub settings: Members,
+    pub settings: ScopeConfig,
     /// The oldest first.
     pub versions: Vec<DeclaredVersion>,
 }
@@ -81,8 +81,8 @@ fn read_name(fields: &Fields) -> Result<Subject, Failure> {
     Ok(subject)
 }
 
-fn read_settings(fields: &Fields) -> Result<Members, Failure> {
-    let mut members = Members::new();
+fn read_settings(fields: &Fields) -> Result<ScopeConfig, Failure> {
+    let mut members = ScopeConfig::new();
     for (name, key) in scopes::KEYS {
         let Some(node) = fields.get(key) else { continue };
         let value = match key {
@@ -101,12 +101,12 @@ fn read_settings(fields: &Fields) -> Result<Members, Failure> {
 }
 
 /// Reads metadata or a rule set in its stored form, so that it can be compared with the registry's.
-fn read_contract(node: &Node, stored: StoredForm) -> Result<String, Failure> {
+fn read_contract(node: &Node, stored: Normalizer) -> Result<String, Failure> {
     let text = stored(json_text(node)?).map_err(|why| node.location.mistake(why))?;
     Ok(text.to_string())
 }
 
-fn read_contract_value(node: &Node, stored: StoredForm) -> Result<Value, Failure> {
+fn read_contract_value(node: &Node, stored: Normalizer) -> Result<Value, Failure> {
     read_contract(node, stored)?.parse::<Value>().map_err(|error| node.location.mistake(error))
 }
 
@@ -175,7 +175,7 @@ fn read_reference(node: &Node) -> Result<SchemaReference, Failure> {
 }
 
 /// Returns settings as a file writes them.
-pub fn written_settings(members: &Members) -> Settings {
+pub fn written_settings(members: &ScopeConfig) -> Settings {
     let mut settings = Settings::new();
     for (name, value) in members {
         let key = scopes::field(name).unwrap_or(name);

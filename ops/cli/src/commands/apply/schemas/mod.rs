@@ -11,4 +11,4 @@ pub use planner::{plan, prune};
 pub use registry::Registry;
 
 /// The settings of a subject or a context, under their names in the registry's HTTP API.
-pub type Members = serde_json::Map<String, serde_json::Value>;
+pub type ScopeConfig = serde_json::Map<String, serde_json::Value>;

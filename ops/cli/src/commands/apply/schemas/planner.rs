@@ -1,6 +1,6 @@
 //! Plans the changes of the registry.
 
-use super::Members;
+use super::ScopeConfig;
 use super::entries::{DeclaredSubject, DeclaredVersion, written_settings};
 use super::registry::{Registry, lineage, target};
 use crate::commands::apply::document::Location;
@@ -206,7 +206,7 @@ impl Planner<'_> {
     }
 
     /// Gives a subject or a context exactly these settings.
-    fn configure(&mut self, scope: &str, wanted: Members, location: &Location) -> Result<(), Failure> {
+    fn configure(&mut self, scope: &str, wanted: ScopeConfig, location: &Location) -> Result<(), Failure> {
         let current = self.planned.settings.get(scope).cloned().unwrap_or_default();
         if current.keys().chain(wanted.keys()).all(|key| scopes::is_same(current.get(key), wanted.get(key))) {
             return Ok(());
@@ -238,7 +238,7 @@ impl Planner<'_> {
     }
 }
 
-fn configuration(scope: &str, current: Members, wanted: Members) -> Change {
+fn configuration(scope: &str, current: ScopeConfig, wanted: ScopeConfig) -> Change {
     let details = settings::describe(&written_settings(&current), &written_settings(&wanted));
     let operation = Operation::ConfigureScope { scope: scope.to_owned(), current, wanted };
     let subject = Subject::parse(scope);
@@ -267,7 +267,7 @@ pub fn prune(comparison: &Comparison<'_>, mut planned: Registry, plan: &mut Plan
             planned.versions.remove(name);
             // The settings go first: with an alias, the deletion would hit another subject.
             if let Some(current) = registry.settings.get(name).filter(|settings| !settings.is_empty()) {
-                plan.changes.push(configuration(name, current.clone(), Members::new()));
+                plan.changes.push(configuration(name, current.clone(), ScopeConfig::new()));
             }
             if !registry.living(name).is_empty() {
                 let details =

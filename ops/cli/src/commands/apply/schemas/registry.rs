@@ -1,7 +1,7 @@
 //! A copy of the registry, in which a plan rehearses its changes. The cluster cannot judge a schema that refers to,
 //! or follows, a version that is only planned.
 
-use super::Members;
+use super::ScopeConfig;
 use crate::commands::schema::check::compare;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ const REFERENCE_DEPTH_MAX: usize = 256;
 pub struct Registry {
     /// Versions in ascending order, including those that are marked as deleted.
     pub(super) versions: BTreeMap<String, Vec<StoredVersion>>,
-    pub(super) settings: BTreeMap<String, Members>,
+    pub(super) settings: BTreeMap<String, ScopeConfig>,
     modes: BTreeMap<String, Mode>,
 }
 

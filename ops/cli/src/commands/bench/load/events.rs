@@ -19,7 +19,7 @@ const VALUE_BYTES_MIN: usize = 40;
 
 /// Format of the records in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum BodyFormat {
     /// The documents themselves, one for each record.
     Value,
     /// `{"value":…}`, or an array of them: `POST /produce`.
@@ -31,7 +31,7 @@ pub enum Shape {
 /// Generates documents.
 #[derive(Clone, Debug)]
 pub struct Events {
-    pub shape: Shape,
+    pub shape: BodyFormat,
     /// Size of a document in bytes.
     size: usize,
     /// Milliseconds since 1970.
@@ -45,8 +45,8 @@ impl Events {
     ///
     /// # Errors
     /// `size` is too small. The message names the minimum.
-    pub fn new(shape: Shape, size: usize, keys: u64, started_ms: i64) -> Result<Events, String> {
-        let least = if shape == Shape::Ingest { EVENT_BYTES_MIN } else { VALUE_BYTES_MIN };
+    pub fn new(shape: BodyFormat, size: usize, keys: u64, started_ms: i64) -> Result<Events, String> {
+        let least = if shape == BodyFormat::Ingest { EVENT_BYTES_MIN } else { VALUE_BYTES_MIN };
         if size < least {
             return Err(format!("--size must be at least {least}, so that each document can be different"));
         }
@@ -68,8 +68,8 @@ impl Events {
         let begun = out.len();
         // Writing to memory does not fail.
         let _ = match self.shape {
-            Shape::Value | Shape::Produce => write!(out, r#"{{"n":{n},"pad":""#),
-            Shape::Ingest => write!(
+            BodyFormat::Value | BodyFormat::Produce => write!(out, r#"{{"n":{n},"pad":""#),
+            BodyFormat::Ingest => write!(
                 out,
                 r#"{{"clientId":"load-{}","metric":"load","amount":{},"timestamp":{},"pad":""#,
                 n % CLIENTS,
@@ -91,7 +91,7 @@ impl Events {
             if i > 0 {
                 out.push(b',');
             }
-            if self.shape == Shape::Produce {
+            if self.shape == BodyFormat::Produce {
                 out.extend_from_slice(b"{");
                 if let Some(key) = &key {
                     let _ = write!(out, r#""key":"{key}","#);
@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn documents_are_json_of_one_size_and_all_different() {
-        for (shape, size) in [(Shape::Value, 40), (Shape::Produce, 200), (Shape::Ingest, 100)] {
+        for (shape, size) in [(BodyFormat::Value, 40), (BodyFormat::Produce, 200), (BodyFormat::Ingest, 100)]
+        {
             let events = Events::new(shape, size, 0, STARTED).unwrap();
             let numbers = [0, 1, 99, 100, 1_000_000, 12_345_678_901];
             let all: BTreeSet<Vec<u8>> = numbers
@@ -146,7 +147,7 @@ mod tests {
 
     #[test]
     fn bodies_are_what_the_gateway_takes_and_have_one_length() {
-        let events = Events::new(Shape::Produce, 200, 7, STARTED).unwrap();
+        let events = Events::new(BodyFormat::Produce, 200, 7, STARTED).unwrap();
         for (request, count) in [(0, 1), (123_456, 1), (5, 3), (99_999, 3)] {
             let mut body = Vec::new();
             events.body(request, count, &mut body);
@@ -159,7 +160,7 @@ mod tests {
                 assert_eq!(event["key"], format!("key-{:08}", request % 7));
             }
         }
-        let events = Events::new(Shape::Ingest, 150, 0, STARTED).unwrap();
+        let events = Events::new(BodyFormat::Ingest, 150, 0, STARTED).unwrap();
         let mut body = Vec::new();
         events.body(41, 2, &mut body);
         let found: Value = serde_json::from_slice(&body).unwrap();

@@ -5,7 +5,7 @@
 
 use super::engine::Slot;
 use super::events::Events;
-use super::stats::Answer;
+use super::stats::Outcome;
 use super::{LoadArgs, topic_args};
 use crate::cli::Global;
 use crate::commands::connect;
@@ -25,7 +25,7 @@ pub struct GrpcSlot {
 /// Creates the topic if it does not exist, and the producer.
 ///
 /// # Errors
-/// No node answers, or the topic cannot be created.
+/// No node responds, or the topic cannot be created.
 pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result<Vec<GrpcSlot>, Failure> {
     let client = connect(global).await?;
     let topic = topic_args(args);
@@ -64,11 +64,11 @@ impl GrpcSlot {
 }
 
 impl Slot for GrpcSlot {
-    async fn send(&mut self, n: u64) -> Answer {
+    async fn send(&mut self, n: u64) -> Outcome {
         match self.write(n).await {
-            Ok(()) => Answer::Acknowledged,
-            Err(error) if error.code() == Some(ErrorCode::Throttled) => Answer::Refused(None),
-            Err(error) => Answer::Failed(match error.code().or(error.last_broker_error()) {
+            Ok(()) => Outcome::Acknowledged,
+            Err(error) if error.code() == Some(ErrorCode::Throttled) => Outcome::Refused(None),
+            Err(error) => Outcome::Failed(match error.code().or(error.last_broker_error()) {
                 Some(code) => format!("{code:?}"),
                 None => format!("{:?}", error.kind()),
             }),

@@ -30,7 +30,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes, human_ms, time_of_ms};
 use crate::signals::Signals;
 use engine::{Plan, Slot};
-use events::{Events, Shape};
+use events::{BodyFormat, Events};
 use report::{Limit, Parameters, Report};
 use search::Search;
 use stats::Point;
@@ -58,8 +58,8 @@ Examples:
     strandline bench load --via kafka --rate max --json-file result.json")]
 pub struct LoadArgs {
     /// Protocol of the requests; grpc is the SDK's producer
-    #[arg(long, value_enum, default_value_t = Via::Http, value_name = "PROTOCOL")]
-    pub via: Via,
+    #[arg(long, value_enum, default_value_t = Protocol::Http, value_name = "PROTOCOL")]
+    pub via: Protocol,
     /// Requests per second (500, 20k), or max to send each request when the previous one has its response (a
     /// closed loop)
     #[arg(long, default_value = "1000", value_name = "R")]
@@ -137,7 +137,7 @@ pub struct LoadArgs {
 
 /// Protocol of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Via {
+pub enum Protocol {
     Http,
     Grpc,
     Kafka,
@@ -148,7 +148,7 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
         return Err(Failure::usage("--find-limit cannot begin at --rate max")
             .hint("give --rate a number, or leave it out"));
     }
-    if args.via == Via::Http && args.path == http::Path::Register && args.batch > 1 {
+    if args.via == Protocol::Http && args.path == http::Path::Register && args.batch > 1 {
         return Err(Failure::usage(
             "--path register takes one event per request and cannot be used with --batch",
         )
@@ -157,16 +157,16 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
     // Each connection needs a descriptor. If there are too few, opening a connection reports it.
     let _ = crate::descriptors::raise_limit();
     let shape = match (args.via, args.path) {
-        (Via::Http, http::Path::Produce) => Shape::Produce,
-        (Via::Http, _) => Shape::Ingest,
-        (Via::Grpc | Via::Kafka, _) => Shape::Value,
+        (Protocol::Http, http::Path::Produce) => BodyFormat::Produce,
+        (Protocol::Http, _) => BodyFormat::Ingest,
+        (Protocol::Grpc | Protocol::Kafka, _) => BodyFormat::Value,
     };
     let size = usize::try_from(args.size).map_err(|_| Failure::usage("--size is too large"))?;
     let started_ms = jiff::Timestamp::now().as_millisecond();
     let events = Events::new(shape, size, args.keys, started_ms).map_err(Failure::usage)?;
     let args = &with_addresses(args.clone(), global).await?;
     match args.via {
-        Via::Http => {
+        Protocol::Http => {
             let slots = http::prepare(args, events, global.timeout).await?;
             if args.path == http::Path::Produce && args.topic.is_none() {
                 out.remark(
@@ -175,11 +175,11 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
             }
             measure(args, global, out, slots).await
         }
-        Via::Grpc => {
+        Protocol::Grpc => {
             let slots = grpc::prepare(args, events, global).await?;
             measure(args, global, out, slots).await
         }
-        Via::Kafka => {
+        Protocol::Kafka => {
             let slots = kafka::prepare(args, events, global, out).await?;
             measure(args, global, out, slots).await
         }
@@ -191,9 +191,11 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
 async fn with_addresses(mut args: LoadArgs, global: &Global) -> Result<LoadArgs, Failure> {
     type Address = fn(Broker) -> String;
     let (given, address, what, key, flag): (_, Address, _, _, _) = match args.via {
-        Via::Http => (&mut args.url, |node| node.http, "an HTTP gateway", "listen.http", "--url"),
-        Via::Kafka => (&mut args.brokers, |node| node.kafka, "a Kafka listener", "listen.kafka", "--brokers"),
-        Via::Grpc => return Ok(args),
+        Protocol::Http => (&mut args.url, |node| node.http, "an HTTP gateway", "listen.http", "--url"),
+        Protocol::Kafka => {
+            (&mut args.brokers, |node| node.kafka, "a Kafka listener", "listen.kafka", "--brokers")
+        }
+        Protocol::Grpc => return Ok(args),
     };
     if given.is_empty() {
         let status = connect(global).await?.admin().cluster_status().await?;
@@ -221,11 +223,11 @@ fn topic_args(args: &LoadArgs) -> TopicArgs {
 
 fn parameters(args: &LoadArgs, global: &Global) -> Parameters {
     let (via, target, addresses) = match args.via {
-        Via::Http => ("http", format!("POST {}", args.path.of(args.topic.as_deref())), args.url.clone()),
-        Via::Grpc => {
+        Protocol::Http => ("http", format!("POST {}", args.path.of(args.topic.as_deref())), args.url.clone()),
+        Protocol::Grpc => {
             ("grpc", topic_args(args).topic, global.bootstrap.split(',').map(str::to_owned).collect())
         }
-        Via::Kafka => ("kafka", topic_args(args).topic, args.brokers.clone()),
+        Protocol::Kafka => ("kafka", topic_args(args).topic, args.brokers.clone()),
     };
     Parameters {
         via,
@@ -237,7 +239,7 @@ fn parameters(args: &LoadArgs, global: &Global) -> Parameters {
         record_bytes: args.size,
         records_per_request: args.batch,
         keys: args.keys,
-        acks: acks_name(if args.via == Via::Http { Acks::All } else { args.acks }),
+        acks: acks_name(if args.via == Protocol::Http { Acks::All } else { args.acks }),
         threads: args.threads as usize,
         heeds_retry_after: args.heed_retry_after,
     }
@@ -304,13 +306,13 @@ impl<S: Slot> Generator<'_, S> {
         out.remark(HEADINGS);
         let slots = self.slots.take().unwrap_or_default();
         let show = |point: &Point, warmup: bool| out.remark(&line(point, warmup));
-        let (measured, slots) = engine::run(plan, slots, &self.args.cpu, &mut self.signals, show).await?;
+        let (measurement, slots) = engine::run(plan, slots, &self.args.cpu, &mut self.signals, show).await?;
         self.slots = Some(slots);
         let asked = match rate {
             Rate::PerSecond(rate) => Some(rate),
             Rate::Max => None,
         };
-        Ok(Report::of(self.parameters.clone(), asked, started_at, measured))
+        Ok(Report::of(self.parameters.clone(), asked, started_at, measurement))
     }
 
     /// Returns the report of the highest rate that held, or of the last one tried if none did.

@@ -71,7 +71,7 @@ pub struct Chart {
 }
 
 /// Maps the values of an axis to coordinates.
-struct Map {
+struct AxisMapping {
     scale: Scale,
     from: f64,
     to: f64,
@@ -79,7 +79,7 @@ struct Map {
     length: f64,
 }
 
-impl Map {
+impl AxisMapping {
     fn place(&self, value: f64) -> f64 {
         let share = match self.scale {
             Scale::Linear => (value - self.from) / (self.to - self.from),
@@ -166,9 +166,15 @@ impl Chart {
             (Some((left, right)), Some((bottom, top))) => {
                 let width = WIDTH - LEFT - RIGHT;
                 let height = HEIGHT - TOP - BOTTOM;
-                let x = Map { scale: self.x.scale, from: left, to: right, start: LEFT, length: width };
-                let y =
-                    Map { scale: self.y.scale, from: bottom, to: top, start: TOP + height, length: -height };
+                let x =
+                    AxisMapping { scale: self.x.scale, from: left, to: right, start: LEFT, length: width };
+                let y = AxisMapping {
+                    scale: self.y.scale,
+                    from: bottom,
+                    to: top,
+                    start: TOP + height,
+                    length: -height,
+                };
                 self.axes(out, &x, &y)?;
                 for line in lines {
                     draw(out, line, &x, &y)?;
@@ -179,7 +185,7 @@ impl Chart {
         write!(out, "</svg></figure>")
     }
 
-    fn axes(&self, out: &mut String, x: &Map, y: &Map) -> std::fmt::Result {
+    fn axes(&self, out: &mut String, x: &AxisMapping, y: &AxisMapping) -> std::fmt::Result {
         let right = WIDTH - RIGHT;
         let bottom = HEIGHT - BOTTOM;
         for tick in y.ticks(&self.y) {
@@ -215,7 +221,7 @@ impl Chart {
     }
 }
 
-fn draw(out: &mut String, line: &Line, x: &Map, y: &Map) -> std::fmt::Result {
+fn draw(out: &mut String, line: &Line, x: &AxisMapping, y: &AxisMapping) -> std::fmt::Result {
     let points = thinned(&line.points);
     let drawn = |value: &f64| value.is_finite() && (y.scale == Scale::Linear || *value > 0.0);
     write!(out, "<path class='line {}' d='", line.class)?;

@@ -109,9 +109,9 @@ mod tests {
         }
 
         #[test]
-        fn it_ends_however_the_system_behaves(responses in proptest::collection::vec(any::<bool>(), 64)) {
+        fn it_ends_however_the_system_behaves(verdicts in proptest::collection::vec(any::<bool>(), 64)) {
             let mut search = Search::new(1000.0, 1e6);
-            let taken = responses.into_iter().take_while(|holds| {
+            let taken = verdicts.into_iter().take_while(|holds| {
                 let open = search.next().is_some();
                 if open { search.record(*holds) }
                 open

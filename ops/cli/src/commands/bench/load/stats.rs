@@ -5,7 +5,7 @@
 //! came. The latency of an acknowledged or refused request counts from when it was due. The time from then
 //! until it was started is its *send lag*.
 
-use super::super::report::Times;
+use super::super::report::LatencyHistogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const RETRY_AFTER_MAX_SECONDS: u64 = 3600;
 
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     Acknowledged,
     /// Nothing was done. Has the time after which to retry, if the response named one.
     Refused(Option<Duration>),
@@ -33,13 +33,13 @@ pub struct Window {
     pub refused: u64,
     pub failed: u64,
     /// Latencies of acknowledged requests, from when they were due.
-    pub latency: Times,
+    pub latency: LatencyHistogram,
     /// Latencies of refused requests, from when they were due.
-    pub refused_latency: Times,
+    pub refused_latency: LatencyHistogram,
     /// Latencies of refused requests, from when they were sent: how fast the other side refuses.
-    pub refused_service: Times,
+    pub refused_service: LatencyHistogram,
     /// Send lags of all requests.
-    pub lag: Times,
+    pub lag: LatencyHistogram,
     pub errors: BTreeMap<String, u64>,
     /// Values of `Retry-After` in seconds, and how often each was sent.
     pub retry_after: BTreeMap<u64, u64>,
@@ -51,33 +51,33 @@ impl Window {
             acknowledged: 0,
             refused: 0,
             failed: 0,
-            latency: Times::new(),
-            refused_latency: Times::new(),
-            refused_service: Times::new(),
-            lag: Times::new(),
+            latency: LatencyHistogram::new(),
+            refused_latency: LatencyHistogram::new(),
+            refused_service: LatencyHistogram::new(),
+            lag: LatencyHistogram::new(),
             errors: BTreeMap::new(),
             retry_after: BTreeMap::new(),
         }
     }
 
-    /// Counts a request by the times at which it was due, started and answered.
-    pub fn record(&mut self, due: Duration, started: Duration, answered: Duration, response: Answer) {
+    /// Counts a request by the times at which it was due, started and finished.
+    pub fn record(&mut self, due: Duration, started: Duration, finished: Duration, outcome: Outcome) {
         self.lag.record(started.saturating_sub(due));
-        let latency = answered.saturating_sub(due);
-        match response {
-            Answer::Acknowledged => {
+        let latency = finished.saturating_sub(due);
+        match outcome {
+            Outcome::Acknowledged => {
                 self.acknowledged += 1;
                 self.latency.record(latency);
             }
-            Answer::Refused(retry_after) => {
+            Outcome::Refused(retry_after) => {
                 self.refused += 1;
                 self.refused_latency.record(latency);
-                self.refused_service.record(answered.saturating_sub(started));
+                self.refused_service.record(finished.saturating_sub(started));
                 if let Some(wait) = retry_after {
                     *self.retry_after.entry(wait.as_secs().min(RETRY_AFTER_MAX_SECONDS)).or_default() += 1;
                 }
             }
-            Answer::Failed(kind) => {
+            Outcome::Failed(kind) => {
                 self.failed += 1;
                 self.count_error(kind, 1);
             }
@@ -132,7 +132,7 @@ pub struct Summary {
 
 impl Summary {
     /// `None` without samples.
-    pub fn of(times: &Times) -> Option<Summary> {
+    pub fn of(times: &LatencyHistogram) -> Option<Summary> {
         (times.count() > 0).then(|| Summary {
             samples: times.count(),
             mean: times.mean_ms(),
@@ -151,7 +151,7 @@ const POINTS_PER_DECADE: u32 = 8;
 
 /// A distribution as pairs `(share of all, milliseconds)`, denser towards the slow end: 0, 0.25, … 0.9, …
 /// 0.99, … up to the slowest of all (1).
-pub fn distribution(times: &Times) -> Vec<(f64, f64)> {
+pub fn distribution(times: &LatencyHistogram) -> Vec<(f64, f64)> {
     let mut points = Vec::new();
     if times.count() == 0 {
         return points;
@@ -201,7 +201,7 @@ impl Point {
     /// Figures of a window of `seconds` that ended at `t`, in which `due` requests were due.
     pub fn of(window: &Window, t: f64, seconds: f64, due: Option<u64>, in_flight: u64) -> Point {
         let rate = |count: u64| count as f64 / seconds;
-        let at = |times: &Times, quantile: f64| (times.count() > 0).then(|| times.at_ms(quantile));
+        let at = |times: &LatencyHistogram, quantile: f64| (times.count() > 0).then(|| times.at_ms(quantile));
         Point {
             t,
             asked: due.map(rate),
@@ -231,9 +231,9 @@ mod tests {
     #[test]
     fn latency_runs_from_when_a_request_was_due_and_each_is_counted_once() {
         let mut window = Window::new();
-        window.record(ms(100), ms(400), ms(450), Answer::Acknowledged);
-        window.record(ms(100), ms(100), ms(102), Answer::Refused(Some(ms(1000))));
-        window.record(ms(100), ms(150), ms(160), Answer::Failed("HTTP 503".into()));
+        window.record(ms(100), ms(400), ms(450), Outcome::Acknowledged);
+        window.record(ms(100), ms(100), ms(102), Outcome::Refused(Some(ms(1000))));
+        window.record(ms(100), ms(150), ms(160), Outcome::Failed("HTTP 503".into()));
         assert_eq!((window.acknowledged, window.refused, window.failed), (1, 1, 1));
         let close = |found: f64, wanted: f64| assert!((found - wanted).abs() <= wanted / 500.0, "{found}");
         close(window.latency.max_ms(), 350.0);
@@ -249,8 +249,8 @@ mod tests {
         let mut all = Window::new();
         let mut second = Window::new();
         for n in 0..100 {
-            second.record(ms(0), ms(0), ms(n), Answer::Acknowledged);
-            second.record(ms(0), ms(n), ms(n), Answer::Refused(Some(ms(2000))));
+            second.record(ms(0), ms(0), ms(n), Outcome::Acknowledged);
+            second.record(ms(0), ms(n), ms(n), Outcome::Refused(Some(ms(2000))));
         }
         all.merge(&second);
         all.merge(&second);
@@ -269,7 +269,7 @@ mod tests {
     fn kinds_of_errors_are_bounded() {
         let mut window = Window::new();
         for n in 0..1000 {
-            window.record(ms(0), ms(0), ms(1), Answer::Failed(format!("error {n}")));
+            window.record(ms(0), ms(0), ms(1), Outcome::Failed(format!("error {n}")));
         }
         assert_eq!(window.errors.len(), ERROR_KINDS_MAX + 1);
         assert_eq!(window.errors.values().sum::<u64>(), 1000);
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn a_distribution_rises_to_the_slowest_and_a_point_has_rates() {
         let mut window = Window::new();
-        (1..=10_000).for_each(|n| window.record(ms(0), ms(0), ms(n), Answer::Acknowledged));
+        (1..=10_000).for_each(|n| window.record(ms(0), ms(0), ms(n), Outcome::Acknowledged));
         let points = distribution(&window.latency);
         assert!(points.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 <= pair[1].1));
         assert_eq!(points.last().unwrap().0, 1.0);

@@ -17,7 +17,7 @@ const OF_LISTENERS: [&str; 6] = [
 ];
 
 /// The value that each key has got so far, with the rank and the name of its line.
-type Written = BTreeMap<&'static str, (String, u8, String)>;
+type ValuesByKey = BTreeMap<&'static str, (String, u8, String)>;
 
 /// Kafka's keys that delete records only under the policy `delete`.
 const RETENTION: [&str; 4] =
@@ -36,7 +36,7 @@ pub(super) fn convert(conversion: &mut Conversion) {
     };
     let mut lines: Vec<&mut Line> = conversion.undecided().collect();
     lines.sort_by_key(rank);
-    let mut written = Written::new();
+    let mut written = ValuesByKey::new();
     for line in lines {
         if translate(&line.key, "").is_some() {
             convert_key(line, &mut written);
@@ -68,7 +68,7 @@ fn lift_retention(conversion: &mut Conversion) -> bool {
     keeps_all
 }
 
-fn convert_key(line: &mut Line, written: &mut Written) {
+fn convert_key(line: &mut Line, written: &mut ValuesByKey) {
     let mut lack = None;
     if line.key == "log.dirs" && list(&line.value).count() > 1 {
         let first = list(&line.value).next().unwrap_or_default().to_owned();

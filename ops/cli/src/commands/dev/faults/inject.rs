@@ -1,7 +1,7 @@
 //! Carries a request out, and waits until its fault is in effect.
 
 use super::api::{Fault, Outcome, Protocol, Request};
-use super::network::{Condition, Network, NextWrite, port_of};
+use super::network::{Network, NextWrite, NodeFaults, port_of};
 use super::origin;
 use super::target::Target;
 use super::writes::Partition;
@@ -26,7 +26,7 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(1);
 
 /// A fault that only the supervisor can cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum ProcessFault {
     Kill,
     Freeze,
     Heal,
@@ -36,13 +36,13 @@ pub struct Injector {
     plan: Plan,
     pub network: Network,
     supervisor: mpsc::UnboundedSender<Event>,
-    /// Held from an order until it has taken effect, so that concurrent requests do not undo each other half-way.
-    turn: Mutex<()>,
+    /// Held until a process fault has taken effect, so that concurrent requests do not undo each other half-way.
+    fault_lock: Mutex<()>,
 }
 
 impl Injector {
     pub fn new(plan: Plan, network: Network, supervisor: mpsc::UnboundedSender<Event>) -> Injector {
-        Injector { plan, network, supervisor, turn: Mutex::new(()) }
+        Injector { plan, network, supervisor, fault_lock: Mutex::new(()) }
     }
 
     pub async fn inject(&self, request: &Request) -> Result<Outcome, Failure> {
@@ -96,7 +96,7 @@ impl Injector {
             }
             (Fault::Slow, Some(id)) => {
                 let delay_ms = request.delay_ms.unwrap_or(DEFAULT_DELAY_MS);
-                self.network.change(id, |condition| condition.delay_ms = delay_ms);
+                self.network.change(id, |faults| faults.delay_ms = delay_ms);
                 format!("{name} sends everything {delay_ms} ms late")
             }
             (Fault::Kill | Fault::Freeze | Fault::Isolate, Some(id)) => {
@@ -120,14 +120,15 @@ impl Injector {
         }
         let state = match request.fault {
             Fault::Kill => {
-                self.order(Order::Kill, id, deadline, |node| node.killed && node.pid.is_none()).await?;
+                self.cause(ProcessFault::Kill, id, deadline, |node| node.killed && node.pid.is_none())
+                    .await?;
                 "killed"
             }
-            Fault::Freeze if self.network.condition(id).pid.is_none() => {
+            Fault::Freeze if self.network.faults_of(id).pid.is_none() => {
                 return Err(Failure::new(Exit::Refused, format_args!("cannot freeze node {id}: it is down")));
             }
             Fault::Freeze => {
-                self.order(Order::Freeze, id, deadline, |node| {
+                self.cause(ProcessFault::Freeze, id, deadline, |node| {
                     node.frozen && node.pid.is_some_and(is_frozen)
                 })
                 .await?;
@@ -183,8 +184,8 @@ impl Injector {
         let healed: Vec<NodePlan> = self.members(|id, _| node.is_none_or(|node| node == id));
         for node in &healed {
             let is_healed =
-                |now: Condition| now.takes_part() && now.delay_ms == 0 && !now.pid.is_some_and(is_frozen);
-            self.order(Order::Heal, node.id, deadline, is_healed).await?;
+                |now: NodeFaults| now.takes_part() && now.delay_ms == 0 && !now.pid.is_some_and(is_frozen);
+            self.cause(ProcessFault::Heal, node.id, deadline, is_healed).await?;
         }
         let taking_part = self.taking_part();
         if !self.is_majority(&taking_part) {
@@ -199,7 +200,7 @@ impl Injector {
         Ok(true)
     }
 
-    /// Asks the node itself, which answers only once its current process is registered.
+    /// Asks the node itself, which responds only once its current process is registered.
     async fn is_in_sync(&self, admin: &Admin, id: u64) -> Result<(), String> {
         let status = admin.cluster_status().await.map_err(|error| error.to_string())?;
         if !status.confirmed || !status.brokers.iter().any(|broker| broker.id == id && !broker.fenced) {
@@ -212,7 +213,7 @@ impl Injector {
         // Also if it is in sync: a marked node leaves again as soon as the others are.
         end_slow_mark(admin, id).await.map_err(|error| error.to_string())?;
         let topics = admin.list_topics().await.map_err(|error| error.to_string())?;
-        let takes_part = |id: &u64| self.network.condition(*id).takes_part();
+        let takes_part = |id: &u64| self.network.faults_of(*id).takes_part();
         for topic in &topics {
             for partition in topic.partitions.iter().filter(|partition| partition.replicas.contains(&id)) {
                 let lags = match partition.leader {
@@ -257,18 +258,18 @@ impl Injector {
         found.map_err(|failure| failure.context(format_args!("cannot find {target}")))
     }
 
-    async fn order(
+    async fn cause(
         &self,
-        order: Order,
+        fault: ProcessFault,
         id: u64,
         deadline: Instant,
-        has_effect: impl Fn(Condition) -> bool,
+        has_effect: impl Fn(NodeFaults) -> bool,
     ) -> Result<(), Failure> {
         let carried_out = async {
-            let _turn = self.turn.lock().await;
+            let _guard = self.fault_lock.lock().await;
             // Fails only if the supervisor is gone.
-            let _ = self.supervisor.send(Event::Order(order, id));
-            while !has_effect(self.network.condition(id)) {
+            let _ = self.supervisor.send(Event::ProcessFault(fault, id));
+            while !has_effect(self.network.faults_of(id)) {
                 tokio::time::sleep(SIGNAL_CHECK).await;
             }
         };
@@ -276,14 +277,14 @@ impl Injector {
         carried_out.map_err(|_| late(format!("the process of node {id} has not reacted in time")))
     }
 
-    fn members(&self, wanted: impl Fn(u64, &Condition) -> bool) -> Vec<NodePlan> {
+    fn members(&self, wanted: impl Fn(u64, &NodeFaults) -> bool) -> Vec<NodePlan> {
         let state = self.network.state();
         let is_wanted = |node: &&NodePlan| state.nodes.get(&node.id).is_some_and(|now| wanted(node.id, now));
         self.plan.nodes.iter().filter(is_wanted).cloned().collect()
     }
 
     fn taking_part(&self) -> Vec<NodePlan> {
-        self.members(|_, condition| condition.takes_part())
+        self.members(|_, faults| faults.takes_part())
     }
 
     fn is_majority(&self, nodes: &[NodePlan]) -> bool {

@@ -20,6 +20,6 @@ mod target;
 mod writes;
 
 pub use api::{Fault, Outcome, PATH, Problem, Protocol, Request};
-pub use inject::Order;
-pub use network::{Condition, Network};
+pub use inject::ProcessFault;
+pub use network::{Network, NodeFaults};
 pub use route::Route;

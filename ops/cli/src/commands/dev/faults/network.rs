@@ -4,7 +4,7 @@ use super::api::Protocol;
 use super::origin::Origin;
 use super::writes::Partition;
 use crate::commands::dev::addresses::Port;
-use crate::commands::dev::report::Events;
+use crate::commands::dev::report::EventPrinter;
 use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// The process of a node and its faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Condition {
+pub struct NodeFaults {
     /// `None` while the node is dead.
     pub pid: Option<u32>,
     /// The node stays down until it is healed.
@@ -27,9 +27,9 @@ pub struct Condition {
     pub delay_ms: u64,
 }
 
-impl Condition {
+impl NodeFaults {
     pub fn heal(&mut self) {
-        *self = Condition { pid: self.pid, ..Condition::default() };
+        *self = NodeFaults { pid: self.pid, ..NodeFaults::default() };
     }
 
     /// Whether the node takes part in its cluster, perhaps slowly.
@@ -51,7 +51,7 @@ pub struct NextWrite {
 #[derive(Clone, Debug, Default)]
 pub struct State {
     /// The members of the cluster.
-    pub nodes: BTreeMap<u64, Condition>,
+    pub nodes: BTreeMap<u64, NodeFaults>,
     pub next_write: Option<NextWrite>,
     pub responses_dropped: u64,
 }
@@ -72,7 +72,7 @@ pub enum Direction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Passage {
+pub enum LinkState {
     Open,
     /// Bytes wait until the fault is healed, as TCP would send them again until then.
     Cut,
@@ -81,7 +81,7 @@ pub enum Passage {
 }
 
 impl State {
-    fn of(&self, id: u64) -> Condition {
+    fn of(&self, id: u64) -> NodeFaults {
         self.nodes.get(&id).copied().unwrap_or_default()
     }
 
@@ -90,17 +90,17 @@ impl State {
         self.next_write.is_some() || self.nodes.values().any(|node| node.isolated || node.delay_ms > 0)
     }
 
-    pub fn passage(&self, link: Link) -> Passage {
+    pub fn link_state(&self, link: Link) -> LinkState {
         let target = self.of(link.node);
         let is_cut = match (link.origin, link.port) {
             (Origin::Node(id), _) => id != link.node && (target.isolated || self.of(id).isolated),
             (Origin::Unknown, Port::Peer) if self.nodes.values().any(|node| node.isolated) => {
-                return Passage::Broken;
+                return LinkState::Broken;
             }
             (_, Port::Peer) => target.isolated,
             _ => target.isolated_from_clients,
         };
-        if is_cut { Passage::Cut } else { Passage::Open }
+        if is_cut { LinkState::Cut } else { LinkState::Open }
     }
 
     pub fn delay(&self, link: Link, direction: Direction) -> Duration {
@@ -134,12 +134,12 @@ pub fn port_of(protocol: Protocol) -> Port {
 #[derive(Clone, Debug)]
 pub struct Network {
     state: watch::Sender<State>,
-    pub(super) printed: Events,
+    pub(super) printed: EventPrinter,
 }
 
 impl Network {
-    pub fn new(ids: impl Iterator<Item = u64>, printed: Events) -> Network {
-        let nodes = ids.map(|id| (id, Condition::default())).collect();
+    pub fn new(ids: impl Iterator<Item = u64>, printed: EventPrinter) -> Network {
+        let nodes = ids.map(|id| (id, NodeFaults::default())).collect();
         Network { state: watch::Sender::new(State { nodes, ..State::default() }), printed }
     }
 
@@ -147,15 +147,15 @@ impl Network {
         self.state.borrow()
     }
 
-    pub fn condition(&self, id: u64) -> Condition {
+    pub fn faults_of(&self, id: u64) -> NodeFaults {
         self.state().of(id)
     }
 
-    /// Changes the condition of a node, if it is a member.
-    pub fn change(&self, id: u64, change: impl FnOnce(&mut Condition)) {
+    /// Changes the faults of a node, if it is a member.
+    pub fn change(&self, id: u64, change: impl FnOnce(&mut NodeFaults)) {
         self.state.send_modify(|state| {
-            if let Some(condition) = state.nodes.get_mut(&id) {
-                change(condition);
+            if let Some(faults) = state.nodes.get_mut(&id) {
+                change(faults);
             }
         });
     }

@@ -28,10 +28,10 @@ const EXAMPLE: &str = r#"POST a document such as {"fault": "kill", "target": "le
 
 pub struct Route {
     listener: TcpListener,
-    shared: Arc<Shared>,
+    shared: Arc<RouteState>,
 }
 
-struct Shared {
+struct RouteState {
     injector: Injector,
     /// The token that callers of a secured cluster need.
     token: Option<String>,
@@ -48,7 +48,7 @@ impl Route {
         let Some(endpoint) = &plan.faults else { return Ok(None) };
         // The proxies need two descriptors for each connection. If this fails, fewer connections are possible.
         let _ = crate::descriptors::raise_limit();
-        let shared = Shared {
+        let shared = RouteState {
             injector: Injector::new(plan.clone(), network.clone(), supervisor.clone()),
             token: plan.security.as_ref().map(Security::new_faults_token).transpose()?,
             slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
@@ -70,7 +70,11 @@ impl Route {
     }
 }
 
-async fn guard(State(shared): State<Arc<Shared>>, request: axum::extract::Request, next: Next) -> Response {
+async fn guard(
+    State(shared): State<Arc<RouteState>>,
+    request: axum::extract::Request,
+    next: Next,
+) -> Response {
     let refuse = |status: StatusCode, error: &str, hint: &str| {
         (status, Json(Problem { error: error.to_owned(), hint: Some(hint.to_owned()) })).into_response()
     };
@@ -104,10 +108,10 @@ fn equal(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }
 
-async fn list(State(shared): State<Arc<Shared>>) -> Json<Value> {
+async fn list(State(shared): State<Arc<RouteState>>) -> Json<Value> {
     let state = shared.injector.network.state().clone();
-    let describe = |(id, condition)| {
-        let mut node = json!(condition);
+    let describe = |(id, faults)| {
+        let mut node = json!(faults);
         node["node"] = json!(id);
         node
     };
@@ -118,7 +122,7 @@ async fn list(State(shared): State<Arc<Shared>>) -> Json<Value> {
 }
 
 /// Accepts every media type, because `curl -d` names that of a form.
-async fn inject(State(shared): State<Arc<Shared>>, body: Bytes) -> Response {
+async fn inject(State(shared): State<Arc<RouteState>>, body: Bytes) -> Response {
     let request: Request = match serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body)) {
         Ok(request) => request,
         Err(error) => return refusal(Failure::usage(format_args!("invalid request: {error}")).hint(EXAMPLE)),

@@ -28,7 +28,7 @@ const STATE_AT: usize = HEADER_BYTES + 1;
 /// Position of `idiag_inode` in a response.
 const INODE_AT: usize = HEADER_BYTES + 68;
 
-/// Whether the kernel answers such queries. Some sandboxes do not.
+/// Whether the kernel supports such queries. Some sandboxes do not.
 pub fn is_available() -> bool {
     static IS_AVAILABLE: LazyLock<bool> = LazyLock::new(|| own_inode().is_some());
     *IS_AVAILABLE

@@ -74,7 +74,7 @@ impl fmt::Display for Target {
 impl Target {
     /// Returns the nodes that have this role now.
     pub async fn holders(&self, admin: &Admin) -> Result<Vec<u64>, Failure> {
-        // Also brings the node that answers up to date, so that it knows a topic that was just created.
+        // Also brings the node that responds up to date, so that it knows a topic that was just created.
         let status = admin.cluster_status().await?;
         Ok(match self {
             Target::Node(id) => vec![*id],

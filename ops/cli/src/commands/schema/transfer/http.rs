@@ -16,8 +16,8 @@ use strandline_http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use strandline_http::{Client, Error, Options, Request, StatusCode, Uri, read_body};
 use tokio::time::Instant;
 
-const ANSWER_MAX_BYTES: usize = 32 << 20;
-/// The most bytes of all answers in one reading of a registry.
+const RESPONSE_MAX_BYTES: usize = 32 << 20;
+/// The most bytes of all responses in one reading of a registry.
 const ROUND_MAX_BYTES: usize = 2 << 30;
 /// The first and the longest pause before a request is repeated.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
@@ -64,7 +64,7 @@ pub struct HttpClient {
 }
 
 /// Why an attempt has no response.
-enum Fault {
+enum AttemptError {
     Temporary(String),
     Lasting(Failure),
 }
@@ -132,15 +132,15 @@ impl HttpClient {
         match status {
             StatusCode::OK => serde_json::from_slice(body)
                 .map_err(|error| failure(Exit::Failure, format!("the response is not that of a schema registry: {}", quoted(error.to_string().as_bytes())))),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(failure(Exit::Refused, answered(status, body))
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(failure(Exit::Refused, summary(status, body))
                 .hint("authenticate to the source with --from-user and --from-password-file, or with \
                        --from-token-file")),
-            _ => Err(failure(Exit::Failure, answered(status, body))
+            _ => Err(failure(Exit::Failure, summary(status, body))
                 .hint("--from takes the URL that the source's clients have as schema.registry.url; redirects are not followed")),
         }
     }
 
-    /// Repeats a GET until it has a lasting answer, or the time is over.
+    /// Repeats a GET until it has a final response, or the time is over.
     async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = RETRY.0;
@@ -148,11 +148,11 @@ impl HttpClient {
         while let Ok(attempt) = tokio::time::timeout_at(deadline, self.attempt(path)).await {
             cause = match attempt {
                 Ok((status, body)) if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) => {
-                    answered(status, &body)
+                    summary(status, &body)
                 }
                 Ok(response) => return Ok(response),
-                Err(Fault::Temporary(cause)) => cause,
-                Err(Fault::Lasting(failure)) => {
+                Err(AttemptError::Temporary(cause)) => cause,
+                Err(AttemptError::Lasting(failure)) => {
                     return Err(failure.context(format_args!("GET {}{path}", self.url)));
                 }
             };
@@ -168,7 +168,7 @@ impl HttpClient {
         ))
     }
 
-    async fn attempt(&self, path: &str) -> Result<(StatusCode, Bytes), Fault> {
+    async fn attempt(&self, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
         let mut request = Request::get(format!("{}{path}", self.url))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json")
             // Without it, Confluent's registry leaves out the guids.
@@ -177,31 +177,32 @@ impl HttpClient {
             Login::None => {}
             Login::Basic(value) => request = request.header(AUTHORIZATION, value),
             Login::TokenFile(file) => {
-                request = request.header(AUTHORIZATION, bearer(file).map_err(Fault::Lasting)?)
+                request = request.header(AUTHORIZATION, bearer(file).map_err(AttemptError::Lasting)?)
             }
         }
-        let request =
-            request.body(Bytes::new()).map_err(|error| Fault::Lasting(Failure::new(Exit::Failure, error)))?;
+        let request = request
+            .body(Bytes::new())
+            .map_err(|error| AttemptError::Lasting(Failure::new(Exit::Failure, error)))?;
         let response = self.http.send(request).await?;
         let status = response.status();
-        let body = read_body(response, ANSWER_MAX_BYTES).await?;
+        let body = read_body(response, RESPONSE_MAX_BYTES).await?;
         if self.round_bytes.fetch_add(body.len(), Ordering::Relaxed) > ROUND_MAX_BYTES {
             let message = format!("the responses exceed {ROUND_MAX_BYTES} bytes in all");
-            return Err(Fault::Lasting(Failure::new(Exit::Failure, message)));
+            return Err(AttemptError::Lasting(Failure::new(Exit::Failure, message)));
         }
         Ok((status, body))
     }
 }
 
-impl From<Error> for Fault {
-    fn from(error: Error) -> Fault {
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> AttemptError {
         match error {
             Error::Tls(_) => {
                 let hint = "name the CA of the source's certificate with --from-ca-file, or use http:// if it has none";
-                Fault::Lasting(Failure::new(Exit::Failure, error).hint(hint))
+                AttemptError::Lasting(Failure::new(Exit::Failure, error).hint(hint))
             }
-            Error::TooLarge(_) => Fault::Lasting(Failure::new(Exit::Failure, error)),
-            Error::Connection(cause) => Fault::Temporary(cause),
+            Error::TooLarge(_) => AttemptError::Lasting(Failure::new(Exit::Failure, error)),
+            Error::Connection(cause) => AttemptError::Temporary(cause),
         }
     }
 }
@@ -246,7 +247,7 @@ fn bearer(file: &Path) -> Result<HeaderValue, Failure> {
         .map_err(|_| Failure::usage(format_args!("{} does not hold a token in one line", file.display())))
 }
 
-fn answered(status: StatusCode, body: &[u8]) -> String {
+fn summary(status: StatusCode, body: &[u8]) -> String {
     format!("the source responded with {status}: {}", quoted(body))
 }
 

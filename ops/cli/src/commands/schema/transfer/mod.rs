@@ -18,7 +18,7 @@ use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use http::LoginArgs;
-use remote::Remote;
+use remote::RemoteRegistry;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -102,7 +102,7 @@ fn parse_context(text: &str) -> Result<String, String> {
 }
 
 enum Source {
-    Remote(Box<Remote>),
+    Remote(Box<RemoteRegistry>),
     Topic(String),
     Directory(PathBuf),
 }
@@ -111,7 +111,7 @@ impl Source {
     fn of(args: &ImportArgs, timeout: Duration) -> Result<Source, Failure> {
         Ok(match (&args.from, &args.from_topic) {
             (Some(url), _) if url.contains("://") => {
-                Source::Remote(Box::new(Remote::new(url, &args.login, timeout)?))
+                Source::Remote(Box::new(RemoteRegistry::new(url, &args.login, timeout)?))
             }
             _ if args.login.is_used() => {
                 return Err(Failure::usage("authentication at the source needs --from with a URL"));
@@ -231,7 +231,7 @@ impl Follower<'_> {
         let mut due = Instant::now() + FOLLOW_EVERY;
         loop {
             tokio::time::sleep(MODE_EVERY).await;
-            // While the cluster does not answer, the next round says so.
+            // While the cluster does not respond, the next round says so.
             if matches!(importer.is_followed().await, Ok(false)) {
                 break;
             }

@@ -14,15 +14,15 @@ use strandline_client::schemas::{Compatibility, GLOBAL_SCOPE};
 const CONCURRENCY: usize = 8;
 const LEVEL: &str = "compatibilityLevel";
 
-pub struct Remote {
+pub struct RemoteRegistry {
     http: HttpClient,
     /// The versions of the previous round. Only a subject's last number can get another schema.
     known: BTreeMap<(String, u32), Entry>,
 }
 
-impl Remote {
-    pub fn new(url: &str, login: &LoginArgs, timeout: Duration) -> Result<Remote, Failure> {
-        Ok(Remote { http: HttpClient::new(url, login, timeout)?, known: BTreeMap::new() })
+impl RemoteRegistry {
+    pub fn new(url: &str, login: &LoginArgs, timeout: Duration) -> Result<RemoteRegistry, Failure> {
+        Ok(RemoteRegistry { http: HttpClient::new(url, login, timeout)?, known: BTreeMap::new() })
     }
 
     pub async fn read(&mut self) -> Result<Snapshot, Failure> {
@@ -54,7 +54,7 @@ impl Remote {
             snapshot.versions.extend(versions);
             of_subjects.push((subject, own));
         }
-        // Older registries answer for the global scope as for a subject that does not exist.
+        // Older registries respond for the global scope as for a subject that does not exist.
         let global = without_inherited(self.scope(GLOBAL_SCOPE, "").await?, &OwnScope::default());
         for context in contexts {
             let in_force = self.scope(&context, "?defaultToGlobal=true").await?;
@@ -127,7 +127,7 @@ impl Remote {
                 None => self.http.optional::<Entry>(&format!("{path}/{version}?deleted=true")).await?,
             };
             match entry {
-                // An alias answers with the versions of another subject.
+                // An alias responds with the versions of another subject.
                 Some(entry) if split(&entry.subject).1 != split(subject).1 => return Ok(Vec::new()),
                 Some(entry) => versions.push(Entry {
                     subject: subject.to_owned(),
@@ -149,7 +149,7 @@ impl Remote {
         Ok(versions)
     }
 
-    /// Returns the own versions of a subject with an alias. Its paths answer for the other subject, but records still
+    /// Returns the own versions of a subject with an alias. Its paths return the other subject, but records still
     /// carry its ids.
     async fn versions_behind_alias(&self, subject: &str) -> Result<Vec<Entry>, Failure> {
         let path = format!("/schemas?subjectPrefix={}", escaped(subject));

@@ -1,7 +1,7 @@
 //! Sends requests when they are due, through a fixed number of slots, and counts their outcomes.
 //!
 //! ```text
-//!  schedule ──number──▶ slot: wait until it is due ─▶ send, until answered or timed out ─▶ window of this second
+//!  schedule ──number──▶ slot: wait until it is due ─▶ send, until a response or timeout ─▶ window of this second
 //!     ▲                   │ free again                                                        │ each second
 //!     └───────────────────┘                                                 totals, points ◀──┘
 //! ```
@@ -13,7 +13,7 @@
 use super::super::CpuArgs;
 use super::super::cpu::CpuTime;
 use super::super::pace::Schedule;
-use super::stats::{Answer, Point, Window};
+use super::stats::{Outcome, Point, Window};
 use super::timer::ExactTimer;
 use crate::exit::{Exit, Failure};
 use crate::signals::Signals;
@@ -31,7 +31,7 @@ const SECOND: Duration = Duration::from_secs(1);
 pub trait Slot: Send + 'static {
     /// Sends request `n` and waits for its response. The future may be dropped at any point, and the next call
     /// must still work.
-    fn send(&mut self, n: u64) -> impl Future<Output = Answer> + Send;
+    fn send(&mut self, n: u64) -> impl Future<Output = Outcome> + Send;
 }
 
 /// The parameters of one run.
@@ -50,7 +50,7 @@ pub struct Plan {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Measured {
+pub struct Measurement {
     pub total: Window,
     pub points: Vec<Point>,
     /// Requests that were due after the warm-up; `None` in a closed loop.
@@ -67,7 +67,7 @@ pub struct Measured {
     pub interrupted: bool,
 }
 
-struct Shared {
+struct RunState {
     plan: Plan,
     begun: Instant,
     next: AtomicU64,
@@ -84,7 +84,7 @@ struct Windows {
     /// Measured requests of the current second.
     now: Window,
     warmup_acknowledged: u64,
-    last_answer: Duration,
+    last_response: Duration,
 }
 
 /// Runs a plan through `slots` and returns them. Calls `each_second` with the figures of each second, and
@@ -98,8 +98,8 @@ pub async fn run<S: Slot>(
     watched: &CpuArgs,
     signals: &mut Signals,
     mut each_second: impl FnMut(&Point, bool),
-) -> Result<(Measured, Vec<S>), Failure> {
-    let shared = Arc::new(Shared {
+) -> Result<(Measurement, Vec<S>), Failure> {
+    let shared = Arc::new(RunState {
         plan,
         begun: Instant::now(),
         next: AtomicU64::new(0),
@@ -110,7 +110,7 @@ pub async fn run<S: Slot>(
             warmup: Window::new(),
             now: Window::new(),
             warmup_acknowledged: 0,
-            last_answer: Duration::ZERO,
+            last_response: Duration::ZERO,
         }),
     });
     let (stop, stopped) = watch::channel(false);
@@ -119,7 +119,7 @@ pub async fn run<S: Slot>(
         tasks.spawn(run_slot(slot, shared.clone(), stopped.clone()));
     }
     drop(stopped);
-    let mut ticks = Ticks { shared: &shared, cpu: CpuTime::now(watched)?, from: Duration::ZERO };
+    let mut ticks = Ticker { shared: &shared, cpu: CpuTime::now(watched)?, from: Duration::ZERO };
     let mut before = ticks.cpu.clone();
     let mut all = Window::new();
     let mut points = Vec::new();
@@ -168,11 +168,11 @@ pub async fn run<S: Slot>(
     let stopped_at = shared.begun.elapsed();
     let windows = shared.windows.lock().unwrap_or_else(PoisonError::into_inner);
     let end = if interrupted { stopped_at.min(plan.schedule.end) } else { plan.schedule.end };
-    let measured = Measured {
+    let measured = Measurement {
         due: plan.schedule.count(plan.warmup, end),
         started: shared.started.load(Relaxed),
         warmup_acknowledged: windows.warmup_acknowledged,
-        elapsed: end.max(windows.last_answer).saturating_sub(plan.warmup),
+        elapsed: end.max(windows.last_response).saturating_sub(plan.warmup),
         total: all,
         points,
         client_cpu: Duration::from_secs_f64(client.max(0.0)),
@@ -184,16 +184,16 @@ pub async fn run<S: Slot>(
 }
 
 /// Closes the window of each second.
-struct Ticks<'a> {
-    shared: &'a Shared,
+struct Ticker<'a> {
+    shared: &'a RunState,
     cpu: CpuTime,
     /// Start of the current window.
     from: Duration,
 }
 
-impl Ticks<'_> {
+impl Ticker<'_> {
     fn tick(&mut self, all: &mut Window, watched: &CpuArgs, measuring: bool) -> Result<Point, Failure> {
-        let Shared { plan, begun, .. } = self.shared;
+        let RunState { plan, begun, .. } = self.shared;
         let now = begun.elapsed();
         let seconds = now.saturating_sub(self.from).as_secs_f64().max(1e-6);
         let due = plan.schedule.count(self.from, now);
@@ -220,7 +220,7 @@ impl Ticks<'_> {
 }
 
 /// Sends requests through one slot until the schedule ends.
-async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch::Receiver<bool>) -> S {
+async fn run_slot<S: Slot>(mut slot: S, shared: Arc<RunState>, mut stopped: watch::Receiver<bool>) -> S {
     let Plan { schedule, warmup, timeout, heed_retry_after, .. } = shared.plan;
     while !*stopped.borrow() {
         let now = shared.begun.elapsed();
@@ -258,29 +258,29 @@ async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch:
         let measured = due >= warmup;
         shared.in_flight.fetch_add(1, Relaxed);
         shared.started.fetch_add(u64::from(measured), Relaxed);
-        let response = timeout_at(shared.begun + started + timeout, slot.send(n)).await;
-        let response = response.unwrap_or_else(|_| Answer::Failed("no response in time".to_owned()));
+        let outcome = timeout_at(shared.begun + started + timeout, slot.send(n)).await;
+        let outcome = outcome.unwrap_or_else(|_| Outcome::Failed("no response in time".to_owned()));
         shared.in_flight.fetch_sub(1, Relaxed);
-        let answered = shared.begun.elapsed();
-        let wait = match response {
-            Answer::Refused(Some(wait)) if heed_retry_after => wait,
+        let finished = shared.begun.elapsed();
+        let wait = match outcome {
+            Outcome::Refused(Some(wait)) if heed_retry_after => wait,
             _ => Duration::ZERO,
         };
         {
             let mut windows = shared.windows.lock().unwrap_or_else(PoisonError::into_inner);
             if measured {
-                windows.now.record(due, started, answered, response);
-                windows.last_answer = answered;
+                windows.now.record(due, started, finished, outcome);
+                windows.last_response = finished;
             } else {
-                windows.warmup_acknowledged += u64::from(response == Answer::Acknowledged);
-                windows.warmup.record(due, started, answered, response);
+                windows.warmup_acknowledged += u64::from(outcome == Outcome::Acknowledged);
+                windows.warmup.record(due, started, finished, outcome);
             }
         }
         if !wait.is_zero() {
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(|stopped| *stopped) => break,
-                () = sleep_until(shared.begun + (answered + wait).min(schedule.end)) => {}
+                () = sleep_until(shared.begun + (finished + wait).min(schedule.end)) => {}
             }
         }
     }

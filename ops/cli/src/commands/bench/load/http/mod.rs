@@ -10,7 +10,7 @@ mod connection;
 use super::LoadArgs;
 use super::engine::Slot;
 use super::events::Events;
-use super::stats::Answer;
+use super::stats::Outcome;
 use crate::exit::{Exit, Failure};
 use connection::{Connection, ExchangeError, Response};
 use futures::StreamExt;
@@ -73,7 +73,7 @@ struct Target {
 /// One connection.
 pub struct HttpSlot {
     target: Arc<Target>,
-    /// Index of the address that this slot uses. It changes when that address does not answer.
+    /// Index of the address that this slot uses. It changes when that address does not respond.
     at: usize,
     connection: Option<Connection>,
     request: Vec<u8>,
@@ -82,7 +82,7 @@ pub struct HttpSlot {
 /// Creates the topic if it does not exist, and opens the connections.
 ///
 /// # Errors
-/// A gateway does not answer, or the topic cannot be created.
+/// A gateway does not respond, or the topic cannot be created.
 pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Result<Vec<HttpSlot>, Failure> {
     let hint = if args.uses_advertised_addresses {
         "a node advertises this address; publish that port, correct advertise.http or advertised.listeners on the node, \
@@ -181,7 +181,7 @@ fn kind_of(response: &Response) -> String {
 }
 
 impl HttpSlot {
-    /// Opens a connection to the slot's gateway, or to the next one that answers.
+    /// Opens a connection to the slot's gateway, or to the next one that responds.
     async fn connect(&mut self) -> Result<(), ExchangeError> {
         let mut tried = Err(ExchangeError::TimedOut);
         for _ in 0..self.target.addresses.len() {
@@ -202,7 +202,7 @@ impl HttpSlot {
 }
 
 impl Slot for HttpSlot {
-    async fn send(&mut self, n: u64) -> Answer {
+    async fn send(&mut self, n: u64) -> Outcome {
         // Taken out while in use: if this future is dropped in the middle of a response, the connection is not
         // used again.
         let usable = self.connection.take().filter(Connection::is_open);
@@ -210,7 +210,7 @@ impl Slot for HttpSlot {
             Some(connection) => connection,
             None => match self.connect().await {
                 Ok(()) => self.connection.take().expect("it was just opened"),
-                Err(error) => return Answer::Failed(format!("no connection: {error}")),
+                Err(error) => return Outcome::Failed(format!("no connection: {error}")),
             },
         };
         let target = &*self.target;
@@ -218,16 +218,16 @@ impl Slot for HttpSlot {
         self.request.extend_from_slice(&target.heads[self.at]);
         target.events.body(n, target.batch, &mut self.request);
         let response = match connection.exchange(&self.request).await {
-            Err(error) => return Answer::Failed(error.to_string()),
+            Err(error) => return Outcome::Failed(error.to_string()),
             Ok(response) => response,
         };
         if response.keep_alive {
             self.connection = Some(connection);
         }
         match response.status {
-            200 | 202 => Answer::Acknowledged,
-            429 => Answer::Refused(response.retry_after),
-            _ => Answer::Failed(kind_of(&response)),
+            200 | 202 => Outcome::Acknowledged,
+            429 => Outcome::Refused(response.retry_after),
+            _ => Outcome::Failed(kind_of(&response)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Requests over Kafka's protocol: `Produce`, one batch of records each, straight to the leader of its partition.
 //!
 //! ```text
-//!  slot ─▶ partition (by key, or in turn) ─▶ its leader ─▶ one pipelined connection per node ─▶ answer
+//!  slot ─▶ partition (by key, or in turn) ─▶ its leader ─▶ one pipelined connection per node ─▶ response
 //!            ▲                                  │ no longer the leader: metadata again, and once more
 //!            └──────────────────────────────────┘
 //! ```
@@ -14,7 +14,7 @@ mod requests;
 
 use super::engine::Slot;
 use super::events::Events;
-use super::stats::Answer;
+use super::stats::Outcome;
 use super::{LoadArgs, topic_args};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
@@ -44,7 +44,7 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// The nodes of a cluster and the leaders of a topic.
 #[derive(Debug, Default)]
-pub(super) struct Layout {
+pub(super) struct TopicMetadata {
     /// Address of each node.
     pub(super) nodes: BTreeMap<i32, String>,
     /// Leader of each partition; -1 while there is none.
@@ -55,7 +55,7 @@ pub(super) struct Layout {
 struct Cluster {
     bootstrap: Vec<String>,
     topic: String,
-    layout: RwLock<Arc<Layout>>,
+    topic_metadata: RwLock<Arc<TopicMetadata>>,
     connector: Connector,
     is_encrypted: bool,
     credentials: Option<Credentials>,
@@ -63,7 +63,7 @@ struct Cluster {
     connections: RwLock<BTreeMap<String, Arc<Connection>>>,
     /// Locked while a connection is opened, so that each address gets only one.
     opening: Mutex<()>,
-    /// Time of the last request for the layout. Slots that wait for this lock share its response.
+    /// Time of the last request for metadata. Slots that wait for this lock share its response.
     asked: Mutex<Instant>,
     acks: i16,
     timeout_ms: i32,
@@ -82,7 +82,7 @@ pub struct KafkaSlot {
 /// Connects to the cluster, and creates the topic if it does not exist.
 ///
 /// # Errors
-/// No node answers, the login is refused, the versions do not match, or the topic cannot be created.
+/// No node responds, the login is refused, the versions do not match, or the topic cannot be created.
 pub async fn prepare(
     args: &LoadArgs,
     events: Events,
@@ -96,7 +96,7 @@ pub async fn prepare(
     let mut cluster = Cluster {
         bootstrap: args.brokers.clone(),
         topic: topic.topic.clone(),
-        layout: RwLock::default(),
+        topic_metadata: RwLock::default(),
         is_encrypted: tls.is_some(),
         connector: tls.unwrap_or_else(tcp_connector),
         credentials: settings.credentials()?,
@@ -151,13 +151,14 @@ pub async fn prepare(
 }
 
 impl Cluster {
-    fn layout(&self) -> Arc<Layout> {
-        self.layout.read().unwrap_or_else(PoisonError::into_inner).clone()
+    fn topic_metadata(&self) -> Arc<TopicMetadata> {
+        self.topic_metadata.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn has_leaders(&self) -> bool {
-        let layout = self.layout();
-        !layout.leaders.is_empty() && layout.leaders.iter().all(|leader| layout.nodes.contains_key(leader))
+        let topic_metadata = self.topic_metadata();
+        !topic_metadata.leaders.is_empty()
+            && topic_metadata.leaders.iter().all(|leader| topic_metadata.nodes.contains_key(leader))
     }
 
     /// Returns the connection to an address, and opens one if none works.
@@ -202,11 +203,11 @@ impl Cluster {
         Ok(connection)
     }
 
-    /// Returns a connection to any node that answers.
+    /// Returns a connection to any node that responds.
     async fn any(&self) -> Result<Arc<Connection>, RequestError> {
-        let layout = self.layout();
+        let topic_metadata = self.topic_metadata();
         let mut last = RequestError::NotSent("no address is known".to_owned());
-        for address in self.bootstrap.iter().chain(layout.nodes.values()) {
+        for address in self.bootstrap.iter().chain(topic_metadata.nodes.values()) {
             match self.connection(address).await {
                 Ok(connection) => return Ok(connection),
                 Err(error @ RequestError::LoginRefused(_)) => return Err(error),
@@ -216,7 +217,7 @@ impl Cluster {
         Err(last)
     }
 
-    /// Opens the first connection. The options for TLS may be meant for gRPC alone, so a listener that answers
+    /// Opens the first connection. The options for TLS may be meant for gRPC alone, so a listener that responds
     /// only in plain text is used too. It gets no credentials, because it may be an impostor.
     async fn first(&mut self, out: Output) -> Result<Arc<Connection>, RequestError> {
         let why = match self.any().await {
@@ -235,7 +236,7 @@ impl Cluster {
         Err(RequestError::NotSent(why))
     }
 
-    /// Asks for the layout, unless another slot has done so since this call began.
+    /// Requests the metadata, unless another slot has done so since this call began.
     async fn refresh(&self) -> Result<(), String> {
         let called = Instant::now();
         let mut asked = self.asked.lock().await;
@@ -243,8 +244,8 @@ impl Cluster {
             return Ok(());
         }
         let connection = self.any().await.map_err(|error| error.to_string())?;
-        let layout = metadata(&connection, &self.topic, self.deadline).await?;
-        *self.layout.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(layout);
+        let topic_metadata = metadata(&connection, &self.topic, self.deadline).await?;
+        *self.topic_metadata.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(topic_metadata);
         *asked = Instant::now();
         Ok(())
     }
@@ -252,21 +253,23 @@ impl Cluster {
 
 /// How one attempt ended.
 enum Attempt {
-    Done(Answer),
+    Done(Outcome),
     /// Nothing was appended, and another attempt may succeed.
     Retry,
 }
 
 impl KafkaSlot {
-    async fn attempt(&mut self, n: u64, layout: &Layout) -> Attempt {
+    async fn attempt(&mut self, n: u64, topic_metadata: &TopicMetadata) -> Attempt {
         let KafkaSlot { cluster, document } = self;
-        let partitions = layout.leaders.len();
+        let partitions = topic_metadata.leaders.len();
         let key = cluster.events.key(n);
         let partition = match &key {
             Some(key) => partition_for_key(key.as_bytes(), partitions as i32).0 as usize,
             None => (n % partitions as u64) as usize,
         };
-        let Some(address) = layout.nodes.get(&layout.leaders[partition]) else { return Attempt::Retry };
+        let Some(address) = topic_metadata.nodes.get(&topic_metadata.leaders[partition]) else {
+            return Attempt::Retry;
+        };
         let Ok(connection) = cluster.connection(address).await else { return Attempt::Retry };
         let batch = requests::batch(&cluster.events, n, cluster.batch, key.as_deref(), document);
         let request = produce(&cluster.topic, partition as i32, cluster.acks, batch)
@@ -278,9 +281,9 @@ impl KafkaSlot {
             response.map(|response| produced(&response).map(|partition| partition.error_code))
         };
         // The report counts errors by their text, so it has no details.
-        let failed = |why: &str| Attempt::Done(Answer::Failed(why.to_owned()));
+        let failed = |why: &str| Attempt::Done(Outcome::Failed(why.to_owned()));
         match code {
-            Ok(Some(0)) => Attempt::Done(Answer::Acknowledged),
+            Ok(Some(0)) => Attempt::Done(Outcome::Acknowledged),
             Ok(Some(code)) => of_code(code),
             Ok(None) => failed("the response has no partition"),
             Err(RequestError::NotSent(_)) => Attempt::Retry,
@@ -302,18 +305,18 @@ fn of_code(code: i16) -> Attempt {
             | E::FencedLeaderEpoch
             | E::UnknownLeaderEpoch,
         ) => Attempt::Retry,
-        Some(E::ThrottlingQuotaExceeded) => Attempt::Done(Answer::Refused(None)),
-        Some(error) => Attempt::Done(Answer::Failed(format!("{error:?}"))),
-        None => Attempt::Done(Answer::Failed(format!("error code {code}"))),
+        Some(E::ThrottlingQuotaExceeded) => Attempt::Done(Outcome::Refused(None)),
+        Some(error) => Attempt::Done(Outcome::Failed(format!("{error:?}"))),
+        None => Attempt::Done(Outcome::Failed(format!("error code {code}"))),
     }
 }
 
 impl Slot for KafkaSlot {
-    async fn send(&mut self, n: u64) -> Answer {
+    async fn send(&mut self, n: u64) -> Outcome {
         loop {
-            let layout = self.cluster.layout();
-            match self.attempt(n, &layout).await {
-                Attempt::Done(response) => return response,
+            let topic_metadata = self.cluster.topic_metadata();
+            match self.attempt(n, &topic_metadata).await {
+                Attempt::Done(outcome) => return outcome,
                 // The engine drops this future when the request's time is over.
                 Attempt::Retry => {
                     sleep(RETRY_PAUSE).await;
@@ -337,10 +340,10 @@ mod tests {
             [(7, "RequestTimedOut"), (20, "NotEnoughReplicasAfterAppend"), (10, "MessageTooLarge")]
         {
             match of_code(code) {
-                Attempt::Done(Answer::Failed(found)) => assert_eq!(found, kind),
+                Attempt::Done(Outcome::Failed(found)) => assert_eq!(found, kind),
                 _ => panic!("{code} is final"),
             }
         }
-        assert!(matches!(of_code(89), Attempt::Done(Answer::Refused(None))));
+        assert!(matches!(of_code(89), Attempt::Done(Outcome::Refused(None))));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::super::super::TopicArgs;
 use super::super::events::Events;
-use super::Layout;
+use super::TopicMetadata;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
@@ -60,7 +60,11 @@ pub async fn create_topic(
 ///
 /// # Errors
 /// The response is invalid, or the topic has an error.
-pub async fn metadata(connection: &Connection, topic: &str, within: Duration) -> Result<Layout, String> {
+pub async fn metadata(
+    connection: &Connection,
+    topic: &str,
+    within: Duration,
+) -> Result<TopicMetadata, String> {
     let request = requests::metadata_of(topic);
     let response = connection.call(METADATA, &request, within).await.map_err(|error| error.to_string())?;
     let nodes =
@@ -75,7 +79,7 @@ pub async fn metadata(connection: &Connection, topic: &str, within: Duration) ->
         let place = index.and_then(|index| leaders.get_mut(index));
         *place.ok_or("the partitions of the response are not numbered from 0")? = partition.leader_id.0;
     }
-    Ok(Layout { nodes: nodes.collect(), leaders })
+    Ok(TopicMetadata { nodes: nodes.collect(), leaders })
 }
 
 /// Encodes a batch with the records of request `n`.
@@ -91,13 +95,13 @@ pub fn batch(events: &Events, n: u64, count: u64, key: Option<&str>, document: &
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::events::Shape;
+    use super::super::super::events::BodyFormat;
     use super::*;
     use strandline_record::{BatchLimits, validate_batch};
 
     #[test]
     fn a_batch_holds_the_records_of_its_request_and_is_valid() {
-        let events = Events::new(Shape::Value, 100, 5, 0).unwrap();
+        let events = Events::new(BodyFormat::Value, 100, 5, 0).unwrap();
         let built = batch(&events, 7, 3, Some("key-00000002"), &mut Vec::new());
         let header = validate_batch(&built, BatchLimits::producer(1 << 20)).unwrap();
         assert_eq!(header.count(), 3);

@@ -1,7 +1,7 @@
 //! The result of a load run, as JSON and as text. `ops/docs/operate/load-testing.md` documents the JSON fields, which
 //! keep their names.
 
-use super::engine::Measured;
+use super::engine::Measurement;
 use super::machine::Machine;
 use super::stats::{Point, Summary, distribution};
 use crate::output::{grouped, human_bytes, human_ms};
@@ -9,9 +9,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Seconds that the last answers may take after the end of the schedule before the rate counts as not
+/// Seconds that the last responses may take after the end of the schedule before the rate counts as not
 /// reached.
-const LAST_ANSWERS: f64 = 0.25;
+const LAST_RESPONSES_SECONDS: f64 = 0.25;
 
 /// Parameters of the run.
 #[derive(Clone, Debug, Serialize)]
@@ -39,7 +39,7 @@ pub struct Requests {
     pub scheduled: Option<u64>,
     pub started: u64,
     pub acknowledged: u64,
-    /// Requests that were answered with 429.
+    /// Requests whose response was 429.
     pub refused: u64,
     pub failed: u64,
     /// Requests that were due and never started, because all connections were busy until the end.
@@ -105,7 +105,7 @@ pub struct Report {
     #[serde(flatten)]
     pub parameters: Parameters,
     /// `open`: requests were due at `rate_asked`, whatever happened. `closed` (`--rate max`): each request
-    /// waited for the previous answer.
+    /// waited for the previous response.
     pub arrivals: &'static str,
     /// Requests per second.
     pub rate_asked: Option<f64>,
@@ -136,13 +136,18 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn of(parameters: Parameters, rate: Option<f64>, started_at: String, measured: Measured) -> Report {
-        let total = &measured.total;
-        let seconds = measured.elapsed.as_secs_f64().max(1e-9);
+    pub fn of(
+        parameters: Parameters,
+        rate: Option<f64>,
+        started_at: String,
+        measurement: Measurement,
+    ) -> Report {
+        let total = &measurement.total;
+        let seconds = measurement.elapsed.as_secs_f64().max(1e-9);
         let records = total.acknowledged * parameters.records_per_request;
-        let each = |seconds: f64| seconds * 1e6 / measured.started.max(1) as f64;
-        let client_seconds = measured.client_cpu.as_secs_f64();
-        let cluster_seconds = measured.cluster_cpu.map(|cpu| cpu.as_secs_f64());
+        let each = |seconds: f64| seconds * 1e6 / measurement.started.max(1) as f64;
+        let client_seconds = measurement.client_cpu.as_secs_f64();
+        let cluster_seconds = measurement.cluster_cpu.map(|cpu| cpu.as_secs_f64());
         Report {
             benchmark: "load",
             version: env!("CARGO_PKG_VERSION"),
@@ -150,16 +155,16 @@ impl Report {
             machine: Machine::this(),
             arrivals: if rate.is_some() { "open" } else { "closed" },
             rate_asked: rate,
-            interrupted: measured.interrupted,
+            interrupted: measurement.interrupted,
             seconds,
             requests: Requests {
-                scheduled: measured.due,
-                started: measured.started,
+                scheduled: measurement.due,
+                started: measurement.started,
                 acknowledged: total.acknowledged,
                 refused: total.refused,
                 failed: total.failed,
-                not_reached: measured.due.map_or(0, |due| due.saturating_sub(measured.started)),
-                warmup_acknowledged: measured.warmup_acknowledged,
+                not_reached: measurement.due.map_or(0, |due| due.saturating_sub(measurement.started)),
+                warmup_acknowledged: measurement.warmup_acknowledged,
             },
             requests_per_second: total.acknowledged as f64 / seconds,
             records_acknowledged: records,
@@ -176,14 +181,18 @@ impl Report {
                 client_us_per_request: each(client_seconds),
                 cluster_seconds,
                 cluster_us_per_request: cluster_seconds.map(each),
-                cluster_memory_max_bytes: measured.points.iter().filter_map(|p| p.cluster_memory_bytes).max(),
+                cluster_memory_max_bytes: measurement
+                    .points
+                    .iter()
+                    .filter_map(|p| p.cluster_memory_bytes)
+                    .max(),
             },
             limit: None,
             distribution: Distributions {
                 latency: distribution(&total.latency),
                 refused: distribution(&total.refused_latency),
             },
-            series: measured.points,
+            series: measurement.points,
             parameters,
         }
     }
@@ -192,10 +201,11 @@ impl Report {
     pub fn step(&self, asked: f64, limit_p99_ms: f64) -> Step {
         let latency = self.latency_ms.as_ref();
         let p99_ms = latency.map(|latency| latency.p99);
-        // The last answers come after the last request was due. That is latency, which has its own limit, and
+        // The last responses come after the last request was due. That is latency, which has its own limit, and
         // no lack of rate.
         let sending = self.parameters.duration_seconds.min(self.seconds);
-        let reached = self.requests.acknowledged as f64 / (self.seconds - LAST_ANSWERS).max(sending);
+        let reached =
+            self.requests.acknowledged as f64 / (self.seconds - LAST_RESPONSES_SECONDS).max(sending);
         let why = if self.requests.refused > 0 {
             Some(format!("{} refused", grouped(self.requests.refused)))
         } else if self.requests.failed > 0 {

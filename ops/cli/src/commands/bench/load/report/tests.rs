@@ -1,4 +1,4 @@
-use super::super::stats::{Answer, Window};
+use super::super::stats::{Outcome, Window};
 use super::*;
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ pub fn example() -> Report {
     let mut total = Window::new();
     for n in 0..950 {
         let due = ms(n * 10);
-        let response = match n {
-            0 => Answer::Failed("HTTP 503 cluster-not-ready".to_owned()),
-            n if n % 10 == 9 => Answer::Refused(Some(ms(1000))),
-            _ => Answer::Acknowledged,
+        let outcome = match n {
+            0 => Outcome::Failed("HTTP 503 cluster-not-ready".to_owned()),
+            n if n % 10 == 9 => Outcome::Refused(Some(ms(1000))),
+            _ => Outcome::Acknowledged,
         };
-        total.record(due, due + ms(1), due + ms(2 + n / 10), response);
+        total.record(due, due + ms(1), due + ms(2 + n / 10), outcome);
     }
     let points = (1..=10)
         .map(|t| Point {
@@ -21,7 +21,7 @@ pub fn example() -> Report {
             ..Point::of(&total, t as f64, 10.0, Some(1000), 3)
         })
         .collect();
-    let measured = Measured {
+    let measurement = Measurement {
         due: Some(1000),
         started: 950,
         warmup_acknowledged: 17,
@@ -46,7 +46,7 @@ pub fn example() -> Report {
         threads: 1,
         heeds_retry_after: false,
     };
-    Report::of(parameters, Some(100.0), "2026-11-22T01:00:00Z".to_owned(), measured)
+    Report::of(parameters, Some(100.0), "2026-11-22T01:00:00Z".to_owned(), measurement)
 }
 
 #[test]

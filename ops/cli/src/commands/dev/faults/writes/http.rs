@@ -20,11 +20,11 @@ enum Route {
 
 #[derive(Debug, Default)]
 pub struct Writes {
-    turn: Turn,
+    exchange: ExchangeState,
 }
 
 #[derive(Debug, Default)]
-enum Turn {
+enum ExchangeState {
     /// The next bytes of the client begin a request.
     #[default]
     Idle,
@@ -40,21 +40,22 @@ enum Turn {
 
 impl Writes {
     pub fn requests(&mut self, bytes: &[u8], watch: bool) {
-        if matches!(self.turn, Turn::Idle | Turn::Results(_)) {
-            self.turn = if watch { Turn::RequestLine(Vec::new()) } else { Turn::Other };
+        if matches!(self.exchange, ExchangeState::Idle | ExchangeState::Results(_)) {
+            self.exchange = if watch { ExchangeState::RequestLine(Vec::new()) } else { ExchangeState::Other };
         }
-        if let Turn::RequestLine(line) = &mut self.turn {
+        if let ExchangeState::RequestLine(line) = &mut self.exchange {
             line.extend_from_slice(bytes);
             if line.contains(&b'\n') || line.len() > HEAD_BYTES_MAX {
-                self.turn = route_of(line).map_or(Turn::Other, |route| Turn::Write(route, Vec::new()));
+                self.exchange = route_of(line)
+                    .map_or(ExchangeState::Other, |route| ExchangeState::Write(route, Vec::new()));
             }
         }
     }
 
     pub fn responses(&mut self, bytes: &[u8], wanted: Option<&Partition>) -> bool {
-        let (route, mut head) = match (std::mem::take(&mut self.turn), wanted) {
-            (Turn::Write(route, head), _) => (route, head),
-            (Turn::Results(rest), Some(wanted)) => {
+        let (route, mut head) = match (std::mem::take(&mut self.exchange), wanted) {
+            (ExchangeState::Write(route, head), _) => (route, head),
+            (ExchangeState::Results(rest), Some(wanted)) => {
                 return self.names(&[rest.as_slice(), bytes].concat(), wanted);
             }
             _ => return false,
@@ -76,14 +77,14 @@ impl Writes {
                 _ => return false,
             }
         }
-        self.turn = Turn::Write(route, head);
+        self.exchange = ExchangeState::Write(route, head);
         false
     }
 
     /// Whether this part of a body has a result for the partition. Keeps its end, where one may begin.
     fn names(&mut self, body: &[u8], wanted: &Partition) -> bool {
         let result = format!(r#""topic":"{}","partition":{},"#, wanted.topic, wanted.partition);
-        self.turn = Turn::Results(body[body.len().saturating_sub(result.len())..].to_vec());
+        self.exchange = ExchangeState::Results(body[body.len().saturating_sub(result.len())..].to_vec());
         memchr::memmem::find(body, result.as_bytes()).is_some()
     }
 }

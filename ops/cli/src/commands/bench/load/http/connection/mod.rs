@@ -1,4 +1,4 @@
-//! A minimal HTTP/1.1 client connection for the load generator, with one request at a time. Answers are not
+//! A minimal HTTP/1.1 client connection for the load generator, with one request at a time. Responses are not
 //! trusted: every length is limited before anything is stored.
 
 use bytes::BytesMut;
@@ -58,7 +58,7 @@ pub struct Response {
 
 /// How the end of a body is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Length {
+enum BodyFraming {
     Known(u64),
     Chunked,
     UntilClosed,
@@ -91,9 +91,9 @@ impl Connection {
         self.stream.write_all(request).await?;
         let (mut response, length) = self.head().await?;
         match length {
-            Length::Known(bytes) => self.known(bytes, &mut response).await?,
-            Length::Chunked => self.chunks(&mut response).await?,
-            Length::UntilClosed => {
+            BodyFraming::Known(bytes) => self.known(bytes, &mut response).await?,
+            BodyFraming::Chunked => self.chunks(&mut response).await?,
+            BodyFraming::UntilClosed => {
                 response.keep_alive = false;
                 while self.more().await.is_ok() {
                     keep(&mut response, &self.buffer);
@@ -111,8 +111,8 @@ impl Connection {
         }
     }
 
-    /// Reads the head of a response, and skips interim answers (1xx).
-    async fn head(&mut self) -> Result<(Response, Length), ExchangeError> {
+    /// Reads the head of a response, and skips interim responses (1xx).
+    async fn head(&mut self) -> Result<(Response, BodyFraming), ExchangeError> {
         loop {
             if !self.buffer.is_empty()
                 && let Some((bytes, response, length)) = parse_head(&self.buffer)?
@@ -197,7 +197,7 @@ fn keep(response: &mut Response, bytes: &[u8]) {
 
 /// Parses the head of a response. Returns its size, its content, and how the end of the body is found; `None`
 /// if the head is incomplete.
-fn parse_head(bytes: &[u8]) -> Result<Option<(usize, Response, Length)>, ExchangeError> {
+fn parse_head(bytes: &[u8]) -> Result<Option<(usize, Response, BodyFraming)>, ExchangeError> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let Ok(parsed) = head.parse(bytes) else { return Err(ExchangeError::NotHttp) };
@@ -205,18 +205,18 @@ fn parse_head(bytes: &[u8]) -> Result<Option<(usize, Response, Length)>, Exchang
     let status = head.code.unwrap_or(0);
     let mut response = Response { status, keep_alive: head.version == Some(1), ..Response::default() };
     let mut body = match status {
-        100..200 | 204 | 304 => Length::Known(0),
-        _ => Length::UntilClosed,
+        100..200 | 204 | 304 => BodyFraming::Known(0),
+        _ => BodyFraming::UntilClosed,
     };
     for header in head.headers.iter() {
         let text = || std::str::from_utf8(header.value).map_err(|_| ExchangeError::NotHttp).map(str::trim);
         if header.name.eq_ignore_ascii_case("content-length") {
             let length = text()?.parse().map_err(|_| ExchangeError::NotHttp)?;
-            if body == Length::UntilClosed {
-                body = Length::Known(length);
+            if body == BodyFraming::UntilClosed {
+                body = BodyFraming::Known(length);
             }
         } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
-            body = Length::Chunked;
+            body = BodyFraming::Chunked;
         } else if header.name.eq_ignore_ascii_case("connection") {
             response.keep_alive &= !text()?.eq_ignore_ascii_case("close");
         } else if header.name.eq_ignore_ascii_case("retry-after") {

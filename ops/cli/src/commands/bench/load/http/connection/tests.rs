@@ -21,7 +21,7 @@ async fn served(pieces: &'static [&'static [u8]], requests: usize) -> Connection
 }
 
 #[tokio::test]
-async fn an_answer_in_pieces_is_read_to_its_end_and_the_connection_used_again() {
+async fn a_response_in_pieces_is_read_to_its_end_and_the_connection_used_again() {
     let mut connection = served(&[b"HTTP/1.1 200 OK\r\nconte", b"nt-length: 5\r\n\r\nhe", b"llo"], 3).await;
     for _ in 0..3 {
         let response = connection.exchange(b"ping").await.unwrap();
@@ -41,7 +41,7 @@ async fn errors_keep_their_body_and_refusals_their_retry_after() {
 }
 
 #[tokio::test]
-async fn chunks_interim_answers_and_bodies_that_end_with_the_connection_are_read() {
+async fn chunks_interim_responses_and_bodies_that_end_with_the_connection_are_read() {
     let chunked: &[&[u8]] = &[
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 Oh\r\ntransfer-encoding: chunked\r\n\r\n3\r\n",
         b"abc\r\n10;x=y\r\n0123456789abcdef\r\n0\r\n",

@@ -1,7 +1,7 @@
 //! One HTTP caller's invalid records, or its writes to a topic that does not respond, fail no request of another.
 
-use crate::common::http::{Answer, get, post};
-use crate::common::{Dev, Gateway, Single, partitions, signal, wait_for};
+use crate::common::http::{Response, get, post};
+use crate::common::{Dev, Gateway, SingleNode, partitions, signal, wait_for};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ fn write_beside(address: &str, invalid: &Value) -> BTreeMap<String, i64> {
 
 #[test]
 fn valid_records_are_stored_once_and_in_order_beside_invalid_ones() {
-    let single = Single::start(&[]);
+    let single = SingleNode::start(&[]);
     let cases = [
         ("cleanup.policy=compact", json!({"value": "no key"})),
         ("message.timestamp.before.max.ms=3600000", json!([{"value": 1}, {"value": 2, "timestamp": 5}])),
@@ -80,16 +80,16 @@ fn valid_records_are_stored_once_and_in_order_beside_invalid_ones() {
 }
 
 /// A node that is stopped until this is dropped.
-struct Frozen(i32);
+struct FrozenProcess(i32);
 
-impl Frozen {
-    fn new(pid: i32) -> Frozen {
+impl FrozenProcess {
+    fn new(pid: i32) -> FrozenProcess {
         signal(pid, libc::SIGSTOP);
-        Frozen(pid)
+        FrozenProcess(pid)
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenProcess {
     fn drop(&mut self) {
         signal(self.0, libc::SIGCONT);
     }
@@ -123,11 +123,11 @@ fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
     let bootstrap = bootstrap.split(',').nth(leader as usize - 1).unwrap();
     let limits = ["--http-max-inflight-requests", "20", "--http-request-timeout-ms", "60000"];
     let gateway = Gateway::start_with(bootstrap, &limits);
-    let write = |topic: &str, partition: usize| -> Answer {
+    let write = |topic: &str, partition: usize| -> Response {
         let event = json!({"topic": topic, "partition": partition, "value": 1});
         post(&gateway.address, "/produce", &event.to_string())
     };
-    let write_both = |other: usize| -> Answer {
+    let write_both = |other: usize| -> Response {
         let events =
             json!([{"topic": "stuck", "value": 1}, {"topic": OTHERS[other % OTHERS.len()], "value": 1}]);
         post(&gateway.address, "/produce", &events.to_string())
@@ -140,7 +140,7 @@ fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
     write("healthy", of_leader).expect(200);
 
     thread::scope(|scope| {
-        let frozen = Frozen::new(dev.pid(follower as u16).unwrap());
+        let frozen = FrozenProcess::new(dev.pid(follower as u16).unwrap());
         let mut waiting = Vec::new();
         // As many as the gateway has slots, one after the other.
         for admitted in 1..=20 {

@@ -1,13 +1,13 @@
-//! Rights over HTTP that depend on the content of a request, or on its response.
+//! Permissions over HTTP that depend on the content of a request, or on its response.
 
 use super::http_as;
-use crate::access::Secured;
+use crate::access::SecuredNode;
 use crate::common::{wait_for, wait_within};
 use serde_json::Value;
 
 #[test]
 fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     for topic in ["events", "mine", "theirs"] {
         cluster.admin(&["topic", "create", topic]);
     }
@@ -41,11 +41,11 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     assert_eq!((&lag["partitions"][0]["topic"], &lag["lag"]), (&"mine".into(), &2.into()));
     let all = ask("bob", "GET", "/v1/groups/team/offsets", "", 200);
     assert_eq!(all["offsets"].as_array().map(Vec::len), Some(2), "{all}");
-    // The right to a group is not one to groups whose names begin in the same way.
+    // The permission to a group is not one to groups whose names begin in the same way.
     ask("alice", "GET", "/v1/groups/team&x=1/offsets", "", 403);
     ask("alice", "GET", "/v1/groups/team%26x=1/offsets", "", 403);
 
-    // The cluster's rights to list groups and to create topics apply to all of them.
+    // The cluster's permissions to list groups and to create topics apply to all of them.
     cluster.add_user("carol", "x");
     assert_eq!(ask("carol", "GET", "/v1/groups", "", 200)["groups"].as_array().map(Vec::len), Some(0));
     ask("carol", "POST", "/v1/topics", r#"{"name":"new"}"#, 403);
@@ -55,7 +55,7 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     });
     assert_eq!(ask("carol", "GET", "/v1/groups", "", 200)["groups"][0]["group"], "team");
 
-    // A consumer belongs to the user that created it, and keeps to that user's rights.
+    // A consumer belongs to the user that created it, and keeps to that user's permissions.
     let consumer = ask("alice", "POST", "/v1/groups/team/consumers", r#"{"topics":["mine"]}"#, 201);
     let path = consumer["path"].as_str().expect("a path");
     let records = format!("{path}/records?wait_ms=10000");
@@ -71,7 +71,8 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     wait_within("the removed rule to count", crate::access::REVOKED_WITHIN, || {
         http_as(&cluster, "alice", "x", "GET", &format!("{path}/records"), "").status == 403
     });
-    // The node refuses at once. A commit of nothing does not reach it, and the gateway remembers answers for a second.
+    // The node refuses at once. A commit of nothing does not reach it, and the gateway remembers responses for a
+    // second.
     wait_within("the gateway to forget the rule", crate::access::REVOKED_WITHIN, || {
         let response = http_as(&cluster, "alice", "x", "POST", &commit, "{}");
         assert!(

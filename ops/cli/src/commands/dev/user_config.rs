@@ -30,26 +30,26 @@ impl Value {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct UserConfig {
     /// The value that wins, by the flag of its key.
     values: BTreeMap<String, Value>,
     /// The arguments after `--`.
     arguments: Vec<String>,
 }
 
-impl Given {
-    pub fn of_this_process(arguments: &[String]) -> Given {
+impl UserConfig {
+    pub fn of_this_process(arguments: &[String]) -> UserConfig {
         let variables =
             std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        Given::new(variables, arguments)
+        UserConfig::new(variables, arguments)
     }
 
-    pub fn new(variables: impl IntoIterator<Item = (String, String)>, arguments: &[String]) -> Given {
-        let mut given = Given { values: BTreeMap::new(), arguments: arguments.to_vec() };
+    pub fn new(variables: impl IntoIterator<Item = (String, String)>, arguments: &[String]) -> UserConfig {
+        let mut user_config = UserConfig { values: BTreeMap::new(), arguments: arguments.to_vec() };
         for (variable, text) in variables {
             if let Some(key) = variable.strip_prefix("STRANDLINE_") {
                 // Docker and Compose keep the quotes of an environment file.
-                given.set(
+                user_config.set(
                     key,
                     text.trim().trim_matches(['"', '\'']),
                     format!("environment variable {variable}"),
@@ -58,19 +58,19 @@ impl Given {
         }
         for (flag, words) in flags(arguments) {
             let text = words.get(1).map(String::as_str).or(words[0].split_once('=').map(|(_, text)| text));
-            given.set(flag, text.unwrap_or_default(), format!("flag {flag} after --"));
+            user_config.set(flag, text.unwrap_or_default(), format!("flag {flag} after --"));
         }
         // The first node reports a file that cannot be used.
-        if let Some(path) = given.get("config").map(|value| value.text.clone())
+        if let Some(path) = user_config.get("config").map(|value| value.text.clone())
             && let Ok(bytes) = std::fs::read(&path)
             && let Ok(text) = strandline_input::decode(&bytes.into(), None)
             && let Ok(table) = String::from_utf8_lossy(&text).parse::<toml::Table>()
         {
-            let stronger = std::mem::take(&mut given.values);
-            given.set_table("", &table, &path);
-            given.values.extend(stronger);
+            let stronger = std::mem::take(&mut user_config.values);
+            user_config.set_table("", &table, &path);
+            user_config.values.extend(stronger);
         }
-        given
+        user_config
     }
 
     fn set(&mut self, key: &str, text: &str, origin: String) {

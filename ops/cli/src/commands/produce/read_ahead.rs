@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Input that can be read only once.
-pub enum Piped {
+pub enum PipeInput {
     /// All of it.
     Whole(Vec<u8>),
     /// It continues.
@@ -19,7 +19,7 @@ pub enum Piped {
 }
 
 /// Reads until the input ends, `most` bytes are in memory, or `patience` has passed since the first ones.
-pub fn read(mut input: impl Read + Send + 'static, most: usize, patience: Duration) -> io::Result<Piped> {
+pub fn read(mut input: impl Read + Send + 'static, most: usize, patience: Duration) -> io::Result<PipeInput> {
     let (sender, chunks) = sync_channel(1);
     // A read has no time-out, so another thread waits for it.
     lines::in_background(move || {
@@ -41,11 +41,11 @@ pub fn read(mut input: impl Read + Send + 'static, most: usize, patience: Durati
     while head.len() < most {
         match chunks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(chunk) => head.extend(chunk?),
-            Err(RecvTimeoutError::Disconnected) => return Ok(Piped::Whole(head)),
+            Err(RecvTimeoutError::Disconnected) => return Ok(PipeInput::Whole(head)),
             Err(RecvTimeoutError::Timeout) => break,
         }
     }
-    Ok(Piped::Open(Box::new(Chunks { current: Cursor::new(head), chunks })))
+    Ok(PipeInput::Open(Box::new(Chunks { current: Cursor::new(head), chunks })))
 }
 
 /// A reader of the chunks that the other thread sends.
@@ -72,8 +72,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(600);
 
-    fn rest(piped: Piped) -> Vec<u8> {
-        let Piped::Open(mut rest) = piped else { panic!("the input was read to its end") };
+    fn rest(piped: PipeInput) -> Vec<u8> {
+        let PipeInput::Open(mut rest) = piped else { panic!("the input was read to its end") };
         let mut all = Vec::new();
         rest.read_to_end(&mut all).unwrap();
         all
@@ -84,7 +84,7 @@ mod tests {
         let bytes: Vec<u8> = (0..5 * CHUNK_BYTES).map(|at| (at % 251) as u8).collect();
         for bytes in [bytes.clone(), Vec::new()] {
             let piped = read(Cursor::new(bytes.clone()), usize::MAX, LONG).unwrap();
-            assert!(matches!(piped, Piped::Whole(all) if all == bytes));
+            assert!(matches!(piped, PipeInput::Whole(all) if all == bytes));
         }
         assert_eq!(rest(read(Cursor::new(bytes.clone()), 2 * CHUNK_BYTES, LONG).unwrap()), bytes);
     }

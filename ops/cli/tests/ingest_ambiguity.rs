@@ -1,19 +1,19 @@
 //! A value that may mean two things is decided by the rest of its file, or gets a hint. HTTP and the command line agree.
 
 use crate::common::http::{get, post};
-use crate::common::{Gateway, Single, assert_says, wait_for};
+use crate::common::{Gateway, SingleNode, assert_says, wait_for};
 use serde_json::{Value, json};
 
 struct Pipeline {
     gateway: Gateway,
-    node: Single,
+    node: SingleNode,
     /// The expected sum of all events.
     sum: f64,
 }
 
 impl Pipeline {
     fn start() -> Self {
-        let node = Single::start(&[]);
+        let node = SingleNode::start(&[]);
         let gateway = Gateway::start(&node.cli.bootstrap);
         assert!(post(&gateway.address, "/api/events", "{}").status < 300);
         let pipeline = Pipeline { gateway, node, sum: 0.0 };

@@ -1,6 +1,6 @@
 //! The listeners through which a client may try an operation: gRPC, Kafka and HTTP.
 
-use super::Secured;
+use super::SecuredNode;
 use super::table::Operation;
 use crate::common::http;
 use base64::Engine;
@@ -33,7 +33,7 @@ use strandline_kafka::sasl::Login;
 use strandline_record::{BatchBuilder, Compression};
 
 mod administration;
-mod http_rights;
+mod http_permissions;
 mod ingest;
 
 /// Longer than any Kafka request takes.
@@ -44,7 +44,7 @@ pub const TOPIC: &str = "table";
 pub const GROUP: &str = "table-group";
 const NOTHING: &str = "nothing-of-this-name";
 
-/// Result of an attempt. `Served` only says that the client had the right; the operation itself may be
+/// Result of an attempt. `Served` only says that the client had the permission; the operation itself may be
 /// refused for another reason, such as a missing topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -115,7 +115,7 @@ pub async fn grpc(client: &Client, operation: Operation) -> Outcome {
 }
 
 /// A connection of a Kafka client that has logged in with SASL PLAIN.
-pub async fn kafka_login(cluster: &Secured, user: &str, password: &str) -> Connection {
+pub async fn kafka_login(cluster: &SecuredNode, user: &str, password: &str) -> Connection {
     let connect = async {
         loop {
             match strandline_client::tcp_connector()(format!("127.0.0.1:{}", cluster.kafka)).await {
@@ -130,7 +130,7 @@ pub async fn kafka_login(cluster: &Secured, user: &str, password: &str) -> Conne
     wire
 }
 
-/// Error codes of refused rights on topics, groups and the cluster.
+/// Error codes of refused permissions on topics, groups and the cluster.
 const DENIED: [&str; 3] = ["error_code: 29", "error_code: 30", "error_code: 31"];
 
 /// Sends a request. Each kind of response has its error codes elsewhere, so they are looked for in its text.
@@ -173,7 +173,7 @@ pub async fn kafka(wire: &Connection, operation: Operation) -> Outcome {
         DescribeTopic => ask(wire, 9, &metadata_of(TOPIC)).await,
         CreateTopic => {
             let request = create_topic(NOTHING, 1, 1, &[]).with_validate_only(true);
-            // From version 5 on the response has the configuration, which needs another right.
+            // From version 5 on the response has the configuration, which needs another permission.
             ask(wire, 4, &request.with_timeout_ms(5_000)).await
         }
         DeleteTopic => {
@@ -294,7 +294,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
         AlterAcls => ("POST", "/v1/acls".to_owned(), rule),
         _ => return Outcome::Absent,
     };
-    // Other routes that need the same right.
+    // Other routes that need the same permission.
     let others = match operation {
         Fetch => vec![("POST", format!("{topic}/search"), "{}")],
         ListOffsets => vec![("GET", format!("{topic}/usage"), "")],
@@ -326,13 +326,13 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
 
 /// Sends an HTTP request to the node as this user.
 pub fn http_as(
-    cluster: &Secured,
+    cluster: &SecuredNode,
     user: &str,
     password: &str,
     method: &str,
     path: &str,
     body: &str,
-) -> http::Answer {
+) -> http::Response {
     http_at(&cluster.http(), user, password, method, path, body)
 }
 
@@ -343,7 +343,7 @@ pub fn http_at(
     method: &str,
     path: &str,
     body: &str,
-) -> http::Answer {
+) -> http::Response {
     let login = format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")));
     let headers = [login.as_str(), "content-type: application/json"];
     http::request(gateway, method, path, &headers, body)

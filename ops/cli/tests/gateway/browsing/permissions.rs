@@ -1,13 +1,13 @@
-//! Searches, transactions and configurations within the caller's rights and quota.
+//! Searches, transactions and configurations within the caller's permissions and quota.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use strandline_client::{Quota, QuotaName, Record};
 
-fn send(cluster: &Secured, user: &str, method: &str, path: &str, body: &Value) -> http::Answer {
+fn send(cluster: &SecuredNode, user: &str, method: &str, path: &str, body: &Value) -> http::Response {
     let password = if user == "admin" { ADMIN_PASSWORD } else { "x" };
     let login = format!("authorization: Basic {}", BASE64.encode(format!("{user}:{password}")));
     http::request(
@@ -22,7 +22,8 @@ fn send(cluster: &Secured, user: &str, method: &str, path: &str, body: &Value) -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_finds_and_sees_only_what_it_may() {
     // Nodes hide every value that contains the word "password".
-    let cluster = Secured::start_with(|_| vec!["--http-client-header".to_owned(), "x-password".to_owned()]);
+    let cluster =
+        SecuredNode::start_with(|_| vec!["--http-client-header".to_owned(), "x-password".to_owned()]);
     cluster.admin(&["topic", "create", "t", "--partitions", "1"]);
     cluster.add_user("bob", "x");
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "t", "--allow", "read"]);
@@ -59,7 +60,7 @@ async fn a_caller_finds_and_sees_only_what_it_may() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_without_matches_pays_for_the_bytes_that_it_reads() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.admin(&["topic", "create", "t", "--partitions", "1"]);
     cluster.add_user("bob", "x");
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "t", "--allow", "read"]);

@@ -1,12 +1,12 @@
 //! Administration over HTTP: what the routes change, whom the audit log names, and pages of other sites.
 
 use super::{http_as, http_at};
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
 
 #[track_caller]
-fn expect(response: http::Answer, status: u16) -> Value {
+fn expect(response: http::Response, status: u16) -> Value {
     assert_eq!(response.status, status, "{response:?}");
     if response.body.is_empty() { Value::Null } else { response.json() }
 }
@@ -14,7 +14,7 @@ fn expect(response: http::Answer, status: u16) -> Value {
 #[test]
 fn users_and_rules_change_in_the_callers_name_and_no_password_shows() {
     const SECRET: &str = "tr0ub4dor";
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.add_user("olga", "x");
     cluster.admin(&["acl", "add", "--user", "olga", "--cluster", "--allow", "alter"]);
     // This gateway logs in as admin.
@@ -69,7 +69,7 @@ fn users_and_rules_change_in_the_callers_name_and_no_password_shows() {
 
 #[test]
 fn usage_and_resets_count_records_and_show_only_what_the_caller_may_see() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     let admin = |method: &str, path: &str, body: Value, status| {
         expect(http_as(&cluster, "admin", ADMIN_PASSWORD, method, path, &body.to_string()), status)
     };

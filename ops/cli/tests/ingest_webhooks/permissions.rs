@@ -1,8 +1,8 @@
-//! The routes of webhooks with each right, and between tenants.
+//! The routes of webhooks with each permission, and between tenants.
 
 use super::receiver::Receiver;
 use super::{change, gateway_file, rule};
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 #[test]
 fn a_tenant_sees_and_changes_only_its_own_webhooks_and_messages() {
     let [own, shared] = [(); 2].map(|()| Receiver::start(|_| Some(400)));
-    let cluster = Secured::start_with(|directory| {
+    let cluster = SecuredNode::start_with(|directory| {
         vec!["--ingest-config".into(), gateway_file(directory, &[&own, &shared], 1)]
     });
     let ask = |user: &str, method: &str, path: &str, body: &str| {
@@ -22,10 +22,10 @@ fn a_tenant_sees_and_changes_only_its_own_webhooks_and_messages() {
     let all = ["read", "write", "delete"];
     let users: [(&str, &[&str]); 5] =
         [("ann", &all), ("ben", &all), ("read", &all[..1]), ("write", &all[1..2]), ("delete", &all[2..])];
-    for (user, rights) in users {
+    for (user, permissions) in users {
         cluster.add_user(user, "x");
-        for right in rights {
-            cluster.admin(&["acl", "add", "--user", user, "--topic", "ingest.tenant", "--allow", right]);
+        for permission in permissions {
+            cluster.admin(&["acl", "add", "--user", user, "--topic", "ingest.tenant", "--allow", permission]);
         }
     }
     let mut anns = rule("own", &own, &["rejected"]);

@@ -1,7 +1,7 @@
-//! The rights that transactions need.
+//! The permissions that transactions need.
 
 use super::with_record;
-use crate::access::Secured;
+use crate::access::SecuredNode;
 use crate::common::{Gateway, assert_says, http};
 use strandline_client::Record;
 
@@ -10,7 +10,7 @@ const ANN: &str = "authorization: Basic YW5uOng=";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_needs_its_id_and_its_topics_and_an_operator_the_cluster() {
-    let cluster = Secured::start();
+    let cluster = SecuredNode::start();
     cluster.add_user("ann", "x");
     for topic in ["own", "other"] {
         cluster.admin(&["topic", "create", topic]);
@@ -37,13 +37,13 @@ async fn a_producer_needs_its_id_and_its_topics_and_an_operator_the_cluster() {
     cluster.refuses("ann", "x", &["txn", "describe", "bob-1"], 6, &["may not describe"]);
     cluster.refuses("ann", "x", &["txn", "abort", "ann-1"], 6, &["may not alter the cluster"]);
 
-    // The right is checked for each batch, too.
+    // The permission is checked for each batch, too.
     let transaction = with_record(&producer, "own", "v").await;
     cluster.admin(&["acl", "add", "--user", "ann", "--transactional-id", "ann-1", "--deny", "write"]);
     let handle = transaction.send_with_handle(Record::to("own").value("v")).await.unwrap();
     assert!(handle.await.unwrap_err().is_access_denied());
 
-    // A separate gateway needs the right on its ids.
+    // A separate gateway needs the permission on its ids.
     cluster.add_user("web", "x");
     cluster.admin(&["acl", "add", "--user", "web", "--cluster", "--allow", "cluster-action,describe"]);
     cluster.admin(&["acl", "add", "--user", "web", "--topic", "*", "--allow", "all"]);

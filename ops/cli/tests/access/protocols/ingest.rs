@@ -1,7 +1,7 @@
-//! Every route of the ingest pipeline with every right, and the other doors as the user of a tenant.
+//! Every route of the ingest pipeline with every permission, and the other protocols as the user of a tenant.
 
 use super::{Outcome, ask, http_as, http_at, judged, kafka_login};
-use crate::access::{ADMIN_PASSWORD, Secured};
+use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use serde_json::json;
 use std::collections::BTreeSet;
 use strandline_client::AclOperation::{self, All, Delete, Describe, Read, Write};
@@ -23,20 +23,20 @@ const SHARED: [&str; 7] = [
     "ingest.resubmitted",
 ];
 
-type Right = (AclOperation, &'static str);
+type Permission = (AclOperation, &'static str);
 
 #[derive(Clone, Copy)]
-enum Needs {
+enum Requirement {
     /// The operation on [`EVENTS`], or on [`OWN`] for the caller's own tenant.
     Scoped(AclOperation),
-    /// All of these rights.
-    Each(&'static [Right]),
+    /// All of these permissions.
+    Each(&'static [Permission]),
 }
 
-use Needs::{Each, Scoped};
+use Requirement::{Each, Scoped};
 
-/// Method, path, query and right. `security.md` has the same table.
-const ROUTES: &[(&str, &str, &str, Needs)] = &[
+/// Method, path, query and permission. `security.md` has the same table.
+const ROUTES: &[(&str, &str, &str, Requirement)] = &[
     ("POST", "/api/events", "", Scoped(Write)),
     ("POST", "/register_event", "", Scoped(Write)),
     ("POST", "/v1/logs", "", Scoped(Write)),
@@ -71,8 +71,8 @@ const ROUTES: &[(&str, &str, &str, Needs)] = &[
     ("POST", "/api/rules/dry-run", "", Each(&[(Read, RULES), (Read, EVENTS)])),
 ];
 
-/// The rights of each user of the table. They alternate between the node's gateway and a separate one.
-const USERS: &[&[Right]] = &[
+/// The permissions of each user of the table. They alternate between the node's gateway and a separate one.
+const USERS: &[&[Permission]] = &[
     &[],
     &[(Describe, OWN), (Describe, EVENTS), (Describe, RULES)],
     &[(Read, OWN)],
@@ -91,25 +91,26 @@ const USERS: &[&[Right]] = &[
 ];
 
 /// Starts a cluster in which each user is a tenant, and whose topics exist.
-fn start() -> Secured {
-    let cluster = Secured::start();
+fn start() -> SecuredNode {
+    let cluster = SecuredNode::start();
     let rules = json!({ "merge": true, "document": { "tenants": { "from_login": true } } }).to_string();
     http_as(&cluster, "admin", ADMIN_PASSWORD, "POST", "/api/rules", &rules).expect(200);
     http_as(&cluster, "admin", ADMIN_PASSWORD, "POST", "/register_event?tenant=other", "{}").expect(202);
     cluster
 }
 
-async fn add_user(cluster: &Secured, user: &str, rights: &[Right]) {
+async fn add_user(cluster: &SecuredNode, user: &str, permissions: &[Permission]) {
     let admin =
         cluster.client("admin", ADMIN_PASSWORD).connect().await.expect("the password is right").admin();
     admin.add_user(user, "x").await.expect("it is new");
-    let rules =
-        rights.iter().map(|(operation, topic)| AclRule::allow(user, *operation, AclResource::Topic, topic));
+    let rules = permissions
+        .iter()
+        .map(|(operation, topic)| AclRule::allow(user, *operation, AclResource::Topic, topic));
     admin.add_acls(&rules.collect::<Vec<_>>()).await.expect("they are valid");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_route_of_the_ingest_pipeline_needs_its_right() {
+async fn each_route_of_the_ingest_pipeline_needs_its_permission() {
     let cluster = start();
     let api = http_as(&cluster, "admin", ADMIN_PASSWORD, "GET", "/openapi.json", "").expect(200);
     let mut documented = BTreeSet::new();
@@ -127,16 +128,16 @@ async fn each_route_of_the_ingest_pipeline_needs_its_right() {
     let alone = cluster.gateway();
     let gateways = [cluster.http(), alone.address.clone()];
     let user = |number| format!("user-{number}");
-    for (number, rights) in USERS.iter().enumerate() {
-        add_user(&cluster, &user(number), rights).await;
+    for (number, permissions) in USERS.iter().enumerate() {
+        add_user(&cluster, &user(number), permissions).await;
     }
     let wrong: Vec<String> = tokio::task::block_in_place(|| {
         std::thread::scope(|scope| {
-            let start = |(number, rights): (usize, &&'static [Right])| {
+            let start = |(number, permissions): (usize, &&'static [Permission])| {
                 let gateway = gateways[number % 2].clone();
                 let user = user(number);
-                let rights = *rights;
-                scope.spawn(move || wrong_answers(&gateway, &user, rights))
+                let permissions = *permissions;
+                scope.spawn(move || wrong_responses(&gateway, &user, permissions))
             };
             let threads: Vec<_> = USERS.iter().enumerate().map(start).collect();
             threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
@@ -145,10 +146,11 @@ async fn each_route_of_the_ingest_pipeline_needs_its_right() {
     assert!(wrong.is_empty(), "{} cells are wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Tries every route as a user with these rights.
-fn wrong_answers(gateway: &str, user: &str, rights: &[Right]) -> Vec<String> {
-    let has =
-        |(operation, topic): Right| rights.contains(&(operation, topic)) || rights.contains(&(All, topic));
+/// Tries every route as a user with these permissions.
+fn wrong_responses(gateway: &str, user: &str, permissions: &[Permission]) -> Vec<String> {
+    let has = |(operation, topic): Permission| {
+        permissions.contains(&(operation, topic)) || permissions.contains(&(All, topic))
+    };
     let mut wrong = Vec::new();
     for &(method, path, query, needs) in ROUTES {
         let cases = match needs {
@@ -165,7 +167,10 @@ fn wrong_answers(gateway: &str, user: &str, rights: &[Right]) -> Vec<String> {
             let path = format!("{path}?{query}{tenant}");
             let response = http_at(gateway, user, "x", method, &path, "");
             if (response.status != 403) != is_allowed || [401, 429, 500].contains(&response.status) {
-                wrong.push(format!("{method} {path} with {rights:?}: {} {}", response.status, response.body));
+                wrong.push(format!(
+                    "{method} {path} with {permissions:?}: {} {}",
+                    response.status, response.body
+                ));
             }
         }
     }
@@ -173,7 +178,7 @@ fn wrong_answers(gateway: &str, user: &str, rights: &[Right]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_right_of_a_tenant_opens_no_shared_topic_and_no_figures() {
+async fn the_permission_of_a_tenant_opens_no_shared_topic_and_no_figures() {
     let cluster = start();
     add_user(&cluster, "ann", &[(All, OWN)]).await;
     let client = cluster.client("ann", "x").connect().await.expect("the password is right");
