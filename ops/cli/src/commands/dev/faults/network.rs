@@ -72,7 +72,7 @@ pub enum Direction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkState {
+pub enum Connectivity {
     Open,
     /// Bytes wait until the fault is healed, as TCP would send them again until then.
     Cut,
@@ -90,17 +90,17 @@ impl State {
         self.next_write.is_some() || self.nodes.values().any(|node| node.isolated || node.delay_ms > 0)
     }
 
-    pub fn link_state(&self, link: Link) -> LinkState {
+    pub fn connectivity(&self, link: Link) -> Connectivity {
         let target = self.of(link.node);
         let is_cut = match (link.origin, link.port) {
             (Origin::Node(id), _) => id != link.node && (target.isolated || self.of(id).isolated),
             (Origin::Unknown, Port::Peer) if self.nodes.values().any(|node| node.isolated) => {
-                return LinkState::Broken;
+                return Connectivity::Broken;
             }
             (_, Port::Peer) => target.isolated,
             _ => target.isolated_from_clients,
         };
-        if is_cut { LinkState::Cut } else { LinkState::Open }
+        if is_cut { Connectivity::Cut } else { Connectivity::Open }
     }
 
     pub fn delay(&self, link: Link, direction: Direction) -> Duration {

@@ -1,6 +1,6 @@
 //! The TCP proxy in front of each port of a node. It passes bytes on unchanged, later, or not at all.
 
-use super::network::{Direction, Link, LinkState, Network};
+use super::network::{Connectivity, Direction, Link, Network};
 use super::origin::{self, Origin};
 use super::writes::Writes;
 use crate::commands::dev::addresses::Port;
@@ -94,7 +94,7 @@ struct Connection {
 impl Connection {
     async fn serve(&self, mut caller: TcpStream) -> io::Result<()> {
         let link = self.link().await;
-        if self.proxy.network.state().link_state(link) != LinkState::Open {
+        if self.proxy.network.state().connectivity(link) != Connectivity::Open {
             // A network would not have let it be opened, so nothing of it may arrive after the fault.
             let mut sink = tokio::io::sink();
             return tokio::select! {
@@ -195,13 +195,13 @@ impl Connection {
         let mut state = self.proxy.network.watch();
         loop {
             let link = self.link().await;
-            let link_state = state.borrow_and_update().link_state(link);
+            let connectivity = state.borrow_and_update().connectivity(link);
             let due = arrived + state.borrow().delay(link, direction);
-            match link_state {
-                LinkState::Open if due <= Instant::now() => return Ok(()),
-                LinkState::Open => drop(tokio::time::timeout_at(due, state.changed()).await),
-                LinkState::Broken => return Err(ErrorKind::ConnectionAborted.into()),
-                LinkState::Cut => state.changed().await.map_err(io::Error::other)?,
+            match connectivity {
+                Connectivity::Open if due <= Instant::now() => return Ok(()),
+                Connectivity::Open => drop(tokio::time::timeout_at(due, state.changed()).await),
+                Connectivity::Broken => return Err(ErrorKind::ConnectionAborted.into()),
+                Connectivity::Cut => state.changed().await.map_err(io::Error::other)?,
             }
         }
     }
