@@ -4,7 +4,7 @@ use super::records::{LostArgs, StraysArgs};
 use super::settings::{CopyArgs, KafkaLoginArgs, parse_address};
 use super::status::StatusArgs;
 use super::verify::VerifyArgs;
-use super::{ControlCommand, FinishArgs, LinkName, Session, check, interruptible, lacks, users, wait};
+use super::{FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, check, interruptible, lacks, users, wait};
 use crate::cli::{Global, parse_time};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -175,8 +175,18 @@ Exits with 8 if the cluster refuses a user.")]
         #[arg(long)]
         dry_run: bool,
     },
-    #[command(flatten)]
-    Control(ControlCommand<false>),
+    /// Stop copying in both directions, until `resume`
+    #[command(after_help = "Example:\n    strandline migrate pause")]
+    Pause(LinkName),
+    /// Continue after `pause`, or change the rate
+    #[command(after_help = "\
+Examples:
+    strandline migrate resume
+    strandline migrate resume --rate 50MB")]
+    Resume(ResumeArgs),
+    /// Leave out a damaged or oversized batch at which a partition has stopped
+    #[command(after_help = "Example:\n    strandline migrate skip orders:3 81250")]
+    Skip(SkipArgs),
     /// List or print the records that this cluster has truncated because the old cluster has lost them
     #[command(after_help = "\
 Examples:
@@ -307,7 +317,9 @@ pub async fn run(command: MigrateCommand, global: &Global, out: Output) -> Resul
             Back(args) => back(session, args).await,
             Group(args) => group(session, args).await,
             Users { .. } => Ok(()),
-            Control(command) => command.run(session).await,
+            Pause(name) => session.pause(&name).await,
+            Resume(args) => args.run(session).await,
+            Skip(args) => args.run(session).await,
             Lost(args) => args.run(session).await,
             Strays(args) => args.run(session).await,
             Finish(args) => args.run(session).await,
@@ -328,13 +340,16 @@ async fn start(
     session: &Session,
     StartArgs { source, again, dry_run, no_wait }: StartArgs,
 ) -> Result<(), Failure> {
+    if dry_run && again.is_empty() {
+        return check::run(session, &source.settings()?).await;
+    }
+    if dry_run {
+        return super::dry_runs::again(session, &LinkName { link: source.link }, &again).await;
+    }
     if !again.is_empty() {
-        return session.copy_again(&LinkName { link: source.link }, &again, dry_run, no_wait).await;
+        return session.copy_again(&LinkName { link: source.link }, &again, no_wait).await;
     }
     let settings = source.settings()?;
-    if dry_run {
-        return check::run(session, &settings).await;
-    }
     session.links.start(&settings).await?;
     session.show_first_pass(&settings.name, no_wait).await
 }

@@ -5,7 +5,7 @@ use super::settings::{CopyArgs, KafkaLoginArgs, parse_address};
 use super::status::{self, StatusArgs};
 use super::verify::VerifyArgs;
 use super::{
-    ControlCommand, FinishArgs, LinkName, Session, document, interruptible, plural, topic_names, wait,
+    FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, document, interruptible, plural, topic_names, wait,
 };
 use crate::cli::{Global, parse_time};
 use crate::client_settings::LoginArgs;
@@ -97,8 +97,18 @@ Examples:
         after_help = "Example:\n    strandline mirror rejoin --bootstrap east-1:7070 --from west-1:7070"
     )]
     Rejoin(RejoinArgs),
-    #[command(flatten)]
-    Control(ControlCommand<true>),
+    /// Stop copying to this cluster, until `resume`
+    #[command(after_help = "Example:\n    strandline mirror pause")]
+    Pause(LinkName),
+    /// Continue after `pause`, or change the rate
+    #[command(after_help = "\
+Examples:
+    strandline mirror resume
+    strandline mirror resume --rate 50MB")]
+    Resume(ResumeArgs),
+    /// Leave out a damaged or oversized batch at which a partition has stopped
+    #[command(after_help = "Example:\n    strandline mirror skip orders:3 81250")]
+    Skip(SkipArgs),
     /// List or print the records that this cluster has truncated because the primary does not have them
     ///
     /// A truncation can remove more records than differ, and the link fetches those again. The list may
@@ -243,7 +253,9 @@ pub async fn run(command: MirrorCommand, global: &Global, out: Output) -> Result
             Switch(args) => switch(session, args, global).await,
             Promote(args) => promote(session, args).await,
             Rejoin(args) => rejoin(session, args, global).await,
-            Control(command) => command.run(session).await,
+            Pause(name) => session.pause(&name).await,
+            Resume(args) => args.run(session).await,
+            Skip(args) => args.run(session).await,
             Lost(args) => args.run(session).await,
             Finish(args) => args.run(session).await,
         }
@@ -268,12 +280,14 @@ impl PrimaryArgs {
 }
 
 async fn start(session: &Session, args: StartArgs, global: &Global) -> Result<(), Failure> {
-    if !args.again.is_empty() {
-        let name = LinkName { link: args.link };
-        return session.copy_again(&name, &args.again, args.dry_run, args.no_wait).await;
+    if args.dry_run && args.again.is_empty() {
+        return Err(Failure::usage("--dry-run needs --again; nothing was started"));
     }
     if args.dry_run {
-        return Err(Failure::usage("--dry-run needs --again; nothing was started"));
+        return super::dry_runs::again(session, &LinkName { link: args.link }, &args.again).await;
+    }
+    if !args.again.is_empty() {
+        return session.copy_again(&LinkName { link: args.link }, &args.again, args.no_wait).await;
     }
     let name = args.link.as_deref().unwrap_or(DEFAULT_NAME);
     let mut to_primary = args.copy.settings(name, &args.from_kafka);

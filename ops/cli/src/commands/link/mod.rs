@@ -1,7 +1,7 @@
 //! `strandline migrate` and `strandline mirror`, and the subcommands that they share.
 //!
-//! The nodes run a link; these commands only send requests and show the progress. *Here* means the local cluster, that
-//! of `--bootstrap`, and *there* the remote one.
+//! The nodes run a link; these commands only give orders and show the progress. *Here* is the cluster of `--bootstrap`,
+//! *there* the one at the other end.
 
 mod check;
 mod document;
@@ -30,43 +30,6 @@ use strandline_client::{Admin, Reason, TopicPartition};
 
 const NODES_GO_ON: &str = "the nodes go on; `strandline migrate status` shows how far they are";
 const MAY_HAVE_HAPPENED: &str = "the operation may have taken effect";
-
-// The subcommands that control the copying in both families. `IS_MIRROR` only selects the help texts.
-#[derive(Debug, clap::Subcommand)]
-pub enum ControlCommand<const IS_MIRROR: bool> {
-    #[command(about = pause_summary(IS_MIRROR), after_help = examples(IS_MIRROR, &["pause"]))]
-    Pause(LinkName),
-    /// Continue after `pause`, or change the rate
-    #[command(after_help = examples(IS_MIRROR, &["resume", "resume --rate 50MB"]))]
-    Resume(ResumeArgs),
-    /// Leave out a damaged or oversized batch at which a partition has stopped
-    #[command(after_help = examples(IS_MIRROR, &["skip orders:3 81250"]))]
-    Skip(SkipArgs),
-}
-
-impl<const IS_MIRROR: bool> ControlCommand<IS_MIRROR> {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
-        match self {
-            Self::Pause(name) => session.pause(&name).await,
-            Self::Resume(args) => args.run(session).await,
-            Self::Skip(args) => args.run(session).await,
-        }
-    }
-}
-
-fn pause_summary(is_mirror: bool) -> String {
-    let direction = if is_mirror { "to this cluster" } else { "in both directions" };
-    format!("Stop copying {direction}, until `resume`")
-}
-
-fn examples(is_mirror: bool, lines: &[&str]) -> String {
-    let family = if is_mirror { "mirror" } else { "migrate" };
-    let mut text = if lines.len() == 1 { "Example:" } else { "Examples:" }.to_owned();
-    for line in lines {
-        text += &format!("\n    strandline {family} {line}");
-    }
-    text
-}
 
 /// The link that a command is about.
 #[derive(Debug, clap::Args)]
@@ -174,16 +137,7 @@ impl Session {
         })
     }
 
-    async fn copy_again(
-        &self,
-        name: &LinkName,
-        topics: &[String],
-        dry_run: bool,
-        no_wait: bool,
-    ) -> Result<(), Failure> {
-        if dry_run {
-            return dry_runs::again(self, name, topics).await;
-        }
+    async fn copy_again(&self, name: &LinkName, topics: &[String], no_wait: bool) -> Result<(), Failure> {
         let status = self.find(name).await?;
         // A topic that was deleted here after its cutover is not in the status.
         if let Err(error) = self.links.copy_again(&status.settings.name, topics).await {
