@@ -147,7 +147,7 @@ impl Letters {
     }
 }
 
-/// Reads the topic up to its current end, for at most `patience`.
+/// Reads the topic up to its current end, for at most `time_limit`.
 ///
 /// # Errors
 /// If the cluster cannot be reached. A topic that does not exist has no letters.
@@ -155,11 +155,11 @@ impl Letters {
 pub fn read_letters(
     client: &Client,
     selection: Selection,
-    patience: Duration,
+    time_limit: Duration,
 ) -> BoxFuture<'_, Result<Letters, Error>> {
     Box::pin(async move {
         let removals = removal::read(&mut RulesTopic::new(client.clone())).await?;
-        read_without(client, &removals, selection, patience).await
+        read_without(client, &removals, selection, time_limit).await
     })
 }
 
@@ -168,10 +168,10 @@ pub(crate) fn read_without<'a>(
     client: &'a Client,
     removals: &'a Removals,
     selection: Selection,
-    patience: Duration,
+    time_limit: Duration,
 ) -> BoxFuture<'a, Result<Letters, Error>> {
     Box::pin(async move {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + time_limit;
         let mut letters = Letters { selection, ..Letters::default() };
         let admin = client.admin();
         let topic = match admin.describe_topic(DEAD_LETTERS).await {

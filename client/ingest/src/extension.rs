@@ -7,7 +7,7 @@ use crate::{http, metrics};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use strandline_client::Client;
-use strandline_gateway::extension::{Draft, GatewayExtension, Latency, NextOffsets, Rejections, Route};
+use strandline_gateway::extension::{GatewayExtension, Latency, NextOffsets, RecordDraft, Rejections, Route};
 use strandline_gateway::http::problem::Problem;
 use strandline_metrics::Page;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ pub struct IngestExtension(Option<Arc<Ingest>>);
 
 impl IngestExtension {
     /// Creates the pipeline, which contacts nothing before the gateway serves. Without a store in `config` there is
-    /// none, and the routes answer with 503.
+    /// none, and the routes respond with 503.
     ///
     /// # Errors
     /// The first invalid key of the configuration, and why it is invalid.
@@ -38,7 +38,7 @@ impl GatewayExtension for IngestExtension {
         http::PROBLEMS
     }
 
-    fn screen<'a>(&'a self, records: &'a [Draft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
+    fn screen<'a>(&'a self, records: &'a [RecordDraft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
         Box::pin(async move {
             let Some(ingest) = &self.0 else { return Ok(Rejections::new()) };
             ingest.screen(records).await

@@ -1,4 +1,4 @@
-//! The ingest pipeline: accepts events of any shape over HTTP, normalises them, counts each once, and answers
+//! The ingest pipeline: accepts events of any shape over HTTP, normalises them, counts each once, and serves
 //! queries. [`IngestExtension`] mounts it in a gateway.
 //!
 //! ```text

@@ -331,7 +331,7 @@ impl Ingest {
         Ok((topics, opened?))
     }
 
-    /// Returns the store, and notes which records it needs before it may answer queries.
+    /// Returns the store, and notes which records it needs before it may serve queries.
     async fn open_for(&self, topics: &Topics) -> Result<Arc<dyn Store>, String> {
         let store = match self.stage() {
             Stage::Open(store) => store,

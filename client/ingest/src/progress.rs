@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A request waits for the offset of its own record: a transaction wakes only the requests whose records it
-//! wrote. Most of them can then be answered without querying the store.
+//! wrote. Most of them can then be served without querying the store.
 
 use super::store::{Source, Store, StoreError};
 use parking_lot::Mutex;
@@ -86,9 +86,9 @@ impl SourceProgress {
 }
 
 /// Removes a waiting request from the list when it is dropped.
-struct Waiting<'a>(&'a Progress, (Source, i64, u64));
+struct WaiterGuard<'a>(&'a Progress, (Source, i64, u64));
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.state.lock().waiting.remove(&self.1);
     }
@@ -224,7 +224,7 @@ impl Progress {
             let key = (source, next, state.numbers);
             let (sender, reached) = oneshot::channel();
             state.waiting.insert(key, sender);
-            (Waiting(self, key), reached)
+            (WaiterGuard(self, key), reached)
         };
         self.someone_waits.notify_one();
         // The sender is dropped only together with the waiting request.

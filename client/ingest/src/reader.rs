@@ -8,7 +8,7 @@
 use super::archive::rebuild;
 use super::copies::order::Dependency;
 use super::pipeline::Ingest;
-use super::processor::{Extra, Processor, Work};
+use super::processor::{DeadLetterData, Processor, Work};
 use super::progress::Progress;
 use super::record;
 use super::store::{Batch, Position, Source, Store};
@@ -281,7 +281,7 @@ impl Reader<'_> {
     /// Converts records to one batch per source.
     async fn work(&mut self, records: &[ConsumerRecord]) -> Result<Work, String> {
         let mut batches: BTreeMap<Source, Batch> = BTreeMap::new();
-        let mut extras = BTreeMap::new();
+        let mut letter_data = BTreeMap::new();
         let mut located = Vec::with_capacity(records.len());
         let mut ends = BTreeMap::new();
         for record in records {
@@ -304,8 +304,8 @@ impl Reader<'_> {
             });
             (batch.next, batch.epoch) = (record.offset + 1, record.leader_epoch);
             batch.writes.push(write);
-            extras.insert((source, record.offset), Extra::of(record));
+            letter_data.insert((source, record.offset), DeadLetterData::of(record));
         }
-        Ok(Work { batches: batches.into_values().collect(), extras })
+        Ok(Work { batches: batches.into_values().collect(), letter_data })
     }
 }

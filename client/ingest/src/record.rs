@@ -34,9 +34,9 @@
 //! that other programs write to `ingest.events` are normalised when they are read.
 
 use super::normalise::{
-    Amount, Event, EventId, Normalised, Reason, Rejection, Rules, RulesVersion, Sender, parse_bound,
+    Amount, Event, EventId, NormalisedEvent, Reason, Rejection, Rules, RulesVersion, Sender, parse_bound,
 };
-use super::schemas::Rejected;
+use super::schemas::RejectionCause;
 use super::store::{Source, Verdict, Write};
 use super::tenant::Tenant;
 use bytes::Bytes;
@@ -138,7 +138,7 @@ pub(super) fn with_upload(record: Record, upload: Option<String>) -> Record {
 
 /// The record of an accepted event. The broker compares its id together with `suffix`.
 pub(super) fn accepted(
-    found: &Normalised,
+    found: &NormalisedEvent,
     original: &RawValue,
     version: RulesVersion,
     suffix: &str,
@@ -159,7 +159,7 @@ pub(super) fn rejected(
     tenant: &Tenant,
     original: &str,
     id: EventId,
-    rejection: &Rejected,
+    rejection: &RejectionCause,
     version: RulesVersion,
     suffix: &str,
 ) -> Record {
@@ -242,9 +242,9 @@ fn foreign(
     value: &str,
     is_damaged: bool,
     rules: &Rules,
-) -> (Tenant, Result<Normalised, Rejection>) {
+) -> (Tenant, Result<NormalisedEvent, Rejection>) {
     // Invalid UTF-8 loses characters when it is decoded, and two names could become one.
-    let still_readable = |found: Normalised| {
+    let still_readable = |found: NormalisedEvent| {
         let names = [
             (Reason::InvalidClient, Some(&found.event.client)),
             (Reason::InvalidMetric, Some(&found.event.metric)),

@@ -14,14 +14,14 @@
 //! If that first record has failed or was removed, the event is written again.
 
 use super::cluster_rules::ActiveRules;
-use super::normalise::{EventId, Normalised, Rules, Sender};
+use super::normalise::{EventId, NormalisedEvent, Rules, Sender};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
-use super::removal::Place;
-use super::schemas::{Found, Rejected, Unchecked, rejected_text};
+use super::removal::RecordPosition;
+use super::schemas::{CheckedEvent, RejectionCause, SchemaCheckError, rejected_text};
 use super::store::{EventLookup, Source, Status, Store, StoreError, StoredEvent};
 use super::tenant::{Refusal, Tenant};
-use super::topics::NoTopics;
+use super::topics::TopicsError;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,14 +34,14 @@ const MAX_REPLACED: usize = 8;
 
 /// Outcome of one event of a request.
 #[derive(Debug)]
-pub(super) struct Submitted {
+pub(super) struct SubmittedEvent {
     /// Identity of the event.
     pub(super) id: EventId,
     /// Reason of a rejection.
-    pub(super) rejection: Option<Rejected>,
+    pub(super) rejection: Option<RejectionCause>,
     pub(super) outcome: Outcome,
     /// The normalised event, unless it is rejected.
-    pub(super) found: Option<Normalised>,
+    pub(super) found: Option<NormalisedEvent>,
 }
 
 #[derive(Debug)]
@@ -56,13 +56,13 @@ pub(super) enum Outcome {
 
 /// Why no event of a request was written.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotSubmitted {
+pub(super) enum SubmitError {
     #[error(transparent)]
-    Topics(#[from] NoTopics),
+    Topics(#[from] TopicsError),
     #[error(transparent)]
     Cluster(#[from] Error),
     #[error(transparent)]
-    Unchecked(#[from] Unchecked),
+    Unchecked(#[from] SchemaCheckError),
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
@@ -74,19 +74,19 @@ pub(super) enum NotSubmitted {
 
 /// The time for which a request may still wait for the cluster. The time for reading its events does not count.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience(pub(super) Duration);
+pub(super) struct WaitBudget(pub(super) Duration);
 
-impl Patience {
+impl WaitBudget {
     /// Waits for something that writes no event.
-    pub(super) async fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, NotSubmitted> {
+    pub(super) async fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, SubmitError> {
         let began = Instant::now();
         let done = tokio::time::timeout(self.0, work).await;
         self.0 = self.0.saturating_sub(began.elapsed());
-        done.map_err(|_| NotSubmitted::TimedOut { may_be_written: false })
+        done.map_err(|_| SubmitError::TimedOut { may_be_written: false })
     }
 
-    async fn write<T>(&mut self, work: impl Future<Output = T>) -> Result<T, NotSubmitted> {
-        self.wait(work).await.map_err(|_| NotSubmitted::TimedOut { may_be_written: true })
+    async fn write<T>(&mut self, work: impl Future<Output = T>) -> Result<T, SubmitError> {
+        self.wait(work).await.map_err(|_| SubmitError::TimedOut { may_be_written: true })
     }
 }
 
@@ -97,12 +97,12 @@ type Rows = BTreeMap<EventId, Option<StoredEvent>>;
 type MakeRecord<'a> = &'a (dyn Fn(usize, &str) -> Record + Sync);
 
 /// The result of writing a record.
-type Written = Result<Delivery, Error>;
+type WriteResult = Result<Delivery, Error>;
 
-/// How to submit the events of a request.
+/// Options for submitting the events of a request.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
-    pub(super) patience: Patience,
+    pub(super) budget: WaitBudget,
     /// The tenant for which the events are sent.
     pub(super) sender: Sender,
     /// Simulates a failure of the store for these events.
@@ -124,7 +124,7 @@ pub(super) fn identify(
     sender: &Sender,
     delivery: Option<String>,
     name: impl FnOnce() -> String,
-) -> (Tenant, Found) {
+) -> (Tenant, CheckedEvent) {
     let found = rules
         .identify_delivered(text, arrival_ms, delivery)
         .and_then(|found| rules.unless_batch(text, found));
@@ -134,7 +134,9 @@ pub(super) fn identify(
             let found = found.or_named(name);
             (found.id(), Ok(found))
         }
-        Err(rejection) => (EventId::of(text.as_bytes()).within(&tenant), Err(Rejected::ByRules(rejection))),
+        Err(rejection) => {
+            (EventId::of(text.as_bytes()).within(&tenant), Err(RejectionCause::ByRules(rejection)))
+        }
     };
     (tenant, found)
 }
@@ -151,7 +153,7 @@ struct JudgedRequest<'a> {
     events: &'a [&'a RawValue],
     options: &'a Options,
     tenants: &'a [Tenant],
-    found: &'a [Found],
+    found: &'a [CheckedEvent],
 }
 
 impl JudgedRequest<'_> {
@@ -197,8 +199,8 @@ impl Ingest {
         rules: &ActiveRules,
         events: &[&RawValue],
         options: &Options,
-    ) -> Result<(Vec<Tenant>, Vec<Found>), NotSubmitted> {
-        let now_ms = self.client.now_ms();
+    ) -> Result<(Vec<Tenant>, Vec<CheckedEvent>), SubmitError> {
+        let wall_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
         let mut tenants = Vec::new();
@@ -207,7 +209,7 @@ impl Ingest {
         for (at, original) in events.iter().enumerate() {
             let name = || format!("{:016x}-{at}", *request);
             let (tenant, found) =
-                identify(rules, original.get(), now_ms, &options.sender, options.delivery_of(at), name);
+                identify(rules, original.get(), wall_ms, &options.sender, options.delivery_of(at), name);
             tenants.push(tenant);
             all.push(match found {
                 (id, Ok(found)) if found.is_log_line => {
@@ -228,7 +230,7 @@ impl Ingest {
         events: &[&RawValue],
         options: &Options,
         store: Option<&dyn Store>,
-    ) -> Result<Vec<Submitted>, NotSubmitted> {
+    ) -> Result<Vec<SubmittedEvent>, SubmitError> {
         let rules = self.rules().await?;
         if store.is_none() && !rules.in_force.document.schemas.is_empty() {
             // The check of the schemas needs a store.
@@ -243,13 +245,13 @@ impl Ingest {
         };
         let mut known: BTreeSet<EventId> =
             rows.into_values().filter(|row| row.status != Status::Failed).map(|row| row.id).collect();
-        let now_ms = self.client.now_ms();
+        let wall_ms = self.client.now_ms();
         let tried = tenants.into_iter().zip(found).map(|(tenant, (id, found))| {
             let outcome = Outcome::Settled {
-                event: Box::new(row_of(tenant, id, &found, now_ms)),
+                event: Box::new(row_of(tenant, id, &found, wall_ms)),
                 duplicate: !known.insert(id),
             };
-            Submitted::new(id, found, outcome)
+            SubmittedEvent::new(id, found, outcome)
         });
         Ok(tried.collect())
     }
@@ -263,13 +265,13 @@ impl Ingest {
         &self,
         events: &[&RawValue],
         options: Options,
-    ) -> Result<Vec<Submitted>, NotSubmitted> {
+    ) -> Result<Vec<SubmittedEvent>, SubmitError> {
         let arrived = Instant::now();
-        let mut patience = options.patience;
+        let mut budget = options.budget;
         if matches!(self.stage(), Stage::Starting | Stage::Idle | Stage::Waiting(_)) {
-            patience.wait(self.topics.ensure()).await??;
+            budget.wait(self.topics.ensure()).await??;
         }
-        let rules = patience.wait(self.rules()).await??;
+        let rules = budget.wait(self.rules()).await??;
         let (tenants, found) = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
         let limits = &rules.in_force.document.tenants;
@@ -279,9 +281,8 @@ impl Ingest {
         let request =
             JudgedRequest { rules: &rules, events, options: &options, tenants: &tenants, found: &found };
         let identities: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
-        let mut written = patience
-            .write(self.write_events(&identities, &|at, suffix| request.record(at, suffix)))
-            .await??;
+        let mut written =
+            budget.write(self.write_events(&identities, &|at, suffix| request.record(at, suffix))).await??;
         if written.iter().all(Result::is_ok) {
             self.enqueued.record(arrived.elapsed());
         }
@@ -291,24 +292,24 @@ impl Ingest {
         let resent = if options.simulate_failure { Vec::new() } else { deduplicated(&written) };
         let mut rows = None;
         if options.wait || (!resent.is_empty() && self.store_is_up() != Some(false)) {
-            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
+            rows = budget.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
         }
         let failed = request.with_status(resent, rows.as_ref(), Status::Failed);
         if !failed.is_empty() {
-            rows = self.retry_failed(&request, failed, &mut written, &mut patience).await?;
+            rows = self.retry_failed(&request, failed, &mut written, &mut budget).await?;
         }
 
         let rows = if options.wait { rows } else { None };
         let mut submitted = Vec::with_capacity(events.len());
         for ((tenant, (id, found)), written) in tenants.into_iter().zip(found).zip(written) {
             let outcome = outcome_of(tenant, id, &found, written, rows.as_ref());
-            submitted.push(Submitted::new(id, found, outcome));
+            submitted.push(SubmittedEvent::new(id, found, outcome));
         }
         Ok(submitted)
     }
 
     /// Gives the tenants their quota back for events that added no record to the log.
-    fn refund_unwritten(&self, tenants: &[Tenant], written: &[Written], admitted_ms: i64) {
+    fn refund_unwritten(&self, tenants: &[Tenant], written: &[WriteResult], admitted_ms: i64) {
         for (tenant, written) in tenants.iter().zip(written) {
             match written {
                 Ok(delivery) if delivery.key_deduplicated() => self.quotas.refund(tenant, admitted_ms, true),
@@ -324,18 +325,18 @@ impl Ingest {
         &self,
         request: &JudgedRequest<'_>,
         failed: Vec<usize>,
-        written: &mut [Written],
-        patience: &mut Patience,
-    ) -> Result<Option<Rows>, NotSubmitted> {
+        written: &mut [WriteResult],
+        budget: &mut WaitBudget,
+    ) -> Result<Option<Rows>, SubmitError> {
         let suffix = format!("#{:016x}", self.client.fork_seed());
         let records = failed.iter().map(|at| (*at, request.record(*at, &suffix))).collect();
-        patience.write(self.write_again(records, written)).await??;
-        let rows = patience.wait(self.rows(request.tenants, request.found, written)).await.ok().flatten();
+        budget.write(self.write_again(records, written)).await??;
+        let rows = budget.wait(self.rows(request.tenants, request.found, written)).await.ok().flatten();
         let processed = request.with_status(failed, rows.as_ref(), Status::Processed);
         let marks: Vec<Record> =
             processed.iter().map(|at| record::letter_done(request.found[*at].0)).collect();
         // A dead letter that stays open does no harm.
-        let _ = patience.wait(self.write(marks.into_iter())).await;
+        let _ = budget.wait(self.write(marks.into_iter())).await;
         Ok(rows)
     }
 
@@ -344,7 +345,7 @@ impl Ingest {
         &self,
         events: &[(&Tenant, EventId)],
         record: MakeRecord<'_>,
-    ) -> Result<Vec<Written>, NotSubmitted> {
+    ) -> Result<Vec<WriteResult>, SubmitError> {
         let mut written = self.write((0..events.len()).map(|at| record(at, ""))).await?;
         let gone = (0..events.len()).filter(|at| written[*at].as_ref().is_err_and(is_gone));
         let gone: Vec<_> = gone.map(|at| (at, record(at, ""))).collect();
@@ -363,12 +364,16 @@ impl Ingest {
                 let first = written[at].as_ref().ok().filter(|delivery| delivery.key_deduplicated())?;
                 // By the offset alone. A record too many is a duplicate for the store.
                 let source = Source { topic_id: [0; 16], partition: first.partition };
-                let place =
-                    Place { topic: &first.topic, source, offset: first.offset?, timestamp_ms: i64::MIN };
-                removals.cover(events[at].0, &events[at].1, place).then(|| {
+                let position = RecordPosition {
+                    topic: &first.topic,
+                    source,
+                    offset: first.offset?,
+                    timestamp_ms: i64::MIN,
+                };
+                removals.cover(events[at].0, &events[at].1, position).then(|| {
                     // With the offset, the broker still recognises the duplicates of the new record.
                     let suffix = if round < MAX_REPLACED {
-                        place.offset.unsigned_abs()
+                        position.offset.unsigned_abs()
                     } else {
                         self.client.fork_seed()
                     };
@@ -385,7 +390,11 @@ impl Ingest {
     }
 
     /// Writes records, each in place of the result with its index.
-    async fn write_again(&self, records: Vec<(usize, Record)>, written: &mut [Written]) -> Result<(), Error> {
+    async fn write_again(
+        &self,
+        records: Vec<(usize, Record)>,
+        written: &mut [WriteResult],
+    ) -> Result<(), Error> {
         let (indexes, records): (Vec<usize>, Vec<Record>) = records.into_iter().unzip();
         for (at, result) in indexes.into_iter().zip(self.write(records.into_iter()).await?) {
             written[at] = result;
@@ -414,7 +423,7 @@ impl Ingest {
     }
 
     /// Waits until the store has processed all records, and returns their sources; `None` after a timeout.
-    async fn processed(&self, written: &[Written]) -> Option<Vec<Option<Source>>> {
+    async fn processed(&self, written: &[WriteResult]) -> Option<Vec<Option<Source>>> {
         let all = async {
             let mut sources = Vec::with_capacity(written.len());
             let mut targets: BTreeMap<Source, i64> = BTreeMap::new();
@@ -441,7 +450,12 @@ impl Ingest {
     }
 
     /// Waits until the store has processed the records, and looks up what it has made of them; `None` after a timeout.
-    async fn rows(&self, tenants: &[Tenant], found: &[Found], written: &[Written]) -> Option<Rows> {
+    async fn rows(
+        &self,
+        tenants: &[Tenant],
+        found: &[CheckedEvent],
+        written: &[WriteResult],
+    ) -> Option<Rows> {
         let mut sought = BTreeMap::new();
         for (at, source) in self.processed(written).await?.into_iter().enumerate() {
             let (Ok(delivery), Some(source), (id, found)) = (&written[at], source, &found[at]) else {
@@ -463,7 +477,7 @@ impl Ingest {
 }
 
 /// Returns the indexes of the records that the broker did not append, because it knew their keys.
-fn deduplicated(written: &[Written]) -> Vec<usize> {
+fn deduplicated(written: &[WriteResult]) -> Vec<usize> {
     (0..written.len()).filter(|at| written[*at].as_ref().is_ok_and(Delivery::key_deduplicated)).collect()
 }
 
@@ -471,8 +485,8 @@ fn deduplicated(written: &[Written]) -> Vec<usize> {
 fn outcome_of(
     tenant: Tenant,
     id: EventId,
-    found: &Result<Normalised, Rejected>,
-    written: Written,
+    found: &Result<NormalisedEvent, RejectionCause>,
+    written: WriteResult,
     rows: Option<&Rows>,
 ) -> Outcome {
     let delivery = match written {
@@ -495,7 +509,7 @@ fn outcome_of(
     Outcome::of_row(&delivery, row)
 }
 
-fn lookup(tenant: &Tenant, id: EventId, found: &Result<Normalised, Rejected>) -> EventLookup {
+fn lookup(tenant: &Tenant, id: EventId, found: &Result<NormalisedEvent, RejectionCause>) -> EventLookup {
     let dated = found.as_ref().ok().filter(|found| !found.is_undated);
     EventLookup { tenant: tenant.clone(), id, time_ms: dated.map(|found| found.event.time_ms) }
 }
@@ -504,7 +518,7 @@ fn lookup(tenant: &Tenant, id: EventId, found: &Result<Normalised, Rejected>) ->
 fn row_of(
     tenant: Tenant,
     id: EventId,
-    found: &Result<Normalised, Rejected>,
+    found: &Result<NormalisedEvent, RejectionCause>,
     received_ms: i64,
 ) -> StoredEvent {
     let event = found.as_ref().ok().map(|found| &found.event);
@@ -515,7 +529,7 @@ fn row_of(
         expired: false,
         client: found
             .as_ref()
-            .map_or_else(Rejected::client, |found| Some(&*found.event.client))
+            .map_or_else(RejectionCause::client, |found| Some(&*found.event.client))
             .map(str::to_owned),
         metric: event.map(|event| event.metric.clone()),
         amount: event.map(|event| event.amount.clone()),
@@ -530,10 +544,10 @@ fn row_of(
     }
 }
 
-impl Submitted {
-    fn new(id: EventId, found: Result<Normalised, Rejected>, outcome: Outcome) -> Self {
+impl SubmittedEvent {
+    fn new(id: EventId, found: Result<NormalisedEvent, RejectionCause>, outcome: Outcome) -> Self {
         let (found, rejection) = found.map_or_else(|why| (None, Some(why)), |found| (Some(found), None));
-        Submitted { id, rejection, outcome, found }
+        SubmittedEvent { id, rejection, outcome, found }
     }
 }
 

@@ -39,7 +39,7 @@ const DEDUP_KEY: &str = "dedup.key";
 
 /// Why the topics are not available.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NoTopics {
+pub(super) enum TopicsError {
     /// An error of the cluster.
     #[error(transparent)]
     Cluster(#[from] Error),
@@ -126,7 +126,7 @@ impl TopicManager {
     }
 
     /// Version of the rules for new events. Without topics, it is the one that they will get.
-    pub(super) async fn version(&self) -> Result<RulesVersion, NoTopics> {
+    pub(super) async fn version(&self) -> Result<RulesVersion, TopicsError> {
         let known = *self.version.lock();
         match known {
             Some(version) => Ok(version),
@@ -184,12 +184,12 @@ impl TopicManager {
     }
 
     /// Looks up the topics; `None` if one of them is missing.
-    pub(super) async fn get(&self) -> Result<Option<Topics>, NoTopics> {
+    pub(super) async fn get(&self) -> Result<Option<Topics>, TopicsError> {
         Ok(self.find().await?.ok())
     }
 
     /// Looks up the topics; the error has the names of the missing ones.
-    pub(super) async fn find(&self) -> Result<Result<Topics, Vec<&'static str>>, NoTopics> {
+    pub(super) async fn find(&self) -> Result<Result<Topics, Vec<&'static str>>, TopicsError> {
         let admin = self.client.admin();
         let mut found = Vec::with_capacity(TOPICS.len());
         let mut missing = Vec::new();
@@ -210,12 +210,12 @@ impl TopicManager {
 
     /// Finds the version of the rules, and remembers it for topics that have to be created again. The first
     /// topic counts. If another program has created it, the others show whether there was a pipeline before.
-    fn version_of(&self, topics: &[TopicDescription]) -> Result<RulesVersion, NoTopics> {
+    fn version_of(&self, topics: &[TopicDescription]) -> Result<RulesVersion, TopicsError> {
         let mut known = self.version.lock();
         let Some(first) = topics.first() else { return Ok(known.unwrap_or(RulesVersion::LATEST)) };
         let keys = topics.iter().filter_map(|topic| topic.configs.get(DEDUP_KEY));
         let versions = keys.map(|key| RulesVersion::find(key)).collect::<Result<Vec<_>, _>>();
-        let found = versions.map_err(NoTopics::Later)?.into_iter().flatten().next();
+        let found = versions.map_err(TopicsError::Later)?.into_iter().flatten().next();
         let version = match (found, *known) {
             (Some(found), _) => found,
             (None, Some(known)) => known,
@@ -227,7 +227,7 @@ impl TopicManager {
         Ok(version)
     }
 
-    /// Stable ends of all partitions, which the reader can reach; `None` if a leader does not answer in time.
+    /// Stable ends of all partitions, which the reader can reach; `None` if a leader does not respond in time.
     pub(super) async fn ends(&self, topics: &Topics) -> Option<BTreeMap<Source, i64>> {
         let sources: BTreeMap<TopicPartition, Source> = topics.partitions().collect();
         let admin = self.client.admin();
@@ -296,10 +296,10 @@ impl TopicManager {
     }
 
     /// Returns the topics, and creates missing ones. Fails during a restore, which needs them untouched.
-    pub(super) async fn ensure(&self) -> Result<Topics, NoTopics> {
+    pub(super) async fn ensure(&self) -> Result<Topics, TopicsError> {
         let made = async {
             if self.restore_marker.exists().await? {
-                return Err(NoTopics::Restoring);
+                return Err(TopicsError::Restoring);
             }
             let _alone = self.creating.lock().await;
             loop {
@@ -312,7 +312,7 @@ impl TopicManager {
                 tokio::time::sleep(CREATE_POLL).await;
             }
         };
-        tokio::time::timeout(CREATE_TIMEOUT, made).await.unwrap_or(Err(NoTopics::NotSeen))
+        tokio::time::timeout(CREATE_TIMEOUT, made).await.unwrap_or(Err(TopicsError::NotSeen))
     }
 
     async fn create(&self) -> Result<(), Error> {

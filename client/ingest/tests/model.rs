@@ -122,17 +122,17 @@ impl Model {
 
     async fn expire(&mut self) {
         let archived = BTreeMap::from([(source(0), self.next[0]), (source(1), self.next[1] / 2)]);
-        let holes = BTreeMap::from([(source(1), self.next[1] / 8)]);
+        let gap_ends = BTreeMap::from([(source(1), self.next[1] / 8)]);
         let tenant = self.tenant();
         let before_ms = TIMES[2];
         let kept = TIMES[1]..TIMES[1] + 10 * MINUTE;
         for row in self.rows.values_mut().filter(|row| row.write.tenant == tenant) {
             row.expired |= row.event.time_ms.max(row.write.received_ms) < before_ms
                 && archived.get(&source(row.partition)).is_some_and(|end| row.write.offset < *end)
-                && holes.get(&source(row.partition)).is_none_or(|end| row.write.offset >= *end)
+                && gap_ends.get(&source(row.partition)).is_none_or(|end| row.write.offset >= *end)
                 && !kept.contains(&row.event.time_ms);
         }
-        let expiry = Expiry { tenant, before_ms, archived, holes, except: vec![kept] };
+        let expiry = Expiry { tenant, before_ms, archived, gap_ends, except: vec![kept] };
         while self.store.expire(expiry.clone()).await.unwrap() {}
     }
 

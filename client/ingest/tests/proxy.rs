@@ -33,7 +33,7 @@ async fn start_proxy(url: &str) -> Proxy {
             let all = all.clone();
             let mut hush = hush.clone();
             tokio::spawn(async move {
-                let there = async {
+                let forward = async {
                     let mut bytes = vec![0; 1 << 16];
                     while let Ok(read @ 1..) = from_store.read(&mut bytes).await {
                         all.lock().unwrap()[number].extend(&bytes[..read]);
@@ -43,7 +43,7 @@ async fn start_proxy(url: &str) -> Proxy {
                 let back = tokio::io::copy(&mut from_server, &mut to_store);
                 let hushed = async { _ = hush.wait_for(|before| number < *before).await.map(drop) };
                 tokio::select! {
-                    () = there => {}
+                    () = forward => {}
                     _ = back => {}
                     () = hushed => std::future::pending().await,
                 }
@@ -93,7 +93,7 @@ pub async fn pooled(url: &str) {
     }
 }
 
-/// After a network failover, the server neither answers on old connections nor closes them.
+/// After a network failover, the server neither responds on old connections nor closes them.
 pub async fn silent(url: &str) {
     let proxy = start_proxy(url).await;
     let store = PostgresStore::open(&proxy.url, DEADLINE).await.unwrap();

@@ -100,7 +100,7 @@ fn offset_ms(offset: Offset) -> i64 {
     i64::from(offset.seconds()) * 1000
 }
 
-/// What a clock in UTC shows.
+/// The date and time in UTC.
 fn clock(ms: i64) -> DateTime {
     EPOCH.saturating_add(SignedDuration::from_millis(ms))
 }
@@ -138,7 +138,7 @@ impl Zone {
         if seconds % 60 == 0 { text } else { format!("{text}:{:02}", seconds % 60) }
     }
 
-    /// What the clocks of the zone show.
+    /// The local date and time in the zone.
     pub(crate) fn local(&self, ms: i64) -> DateTime {
         clock(ms + self.offset_ms(ms))
     }

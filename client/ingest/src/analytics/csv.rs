@@ -2,7 +2,7 @@
 //! cell that they execute.
 
 use super::report::{Comparison, Figures, Group, percentile_name};
-use super::{Question, Report};
+use super::{Report, ReportRequest};
 use crate::normalise::Amount;
 use unicode_normalization::UnicodeNormalization;
 
@@ -51,8 +51,8 @@ impl Dialect {
 
 impl Report {
     /// One row for each group and interval. The period before has columns of its own.
-    pub(crate) fn to_csv(&self, question: &Question, dialect: Dialect) -> String {
-        let table = Table { question, dialect };
+    pub(crate) fn to_csv(&self, request: &ReportRequest, dialect: Dialect) -> String {
+        let table = Table { request, dialect };
         let mut text = String::from('\u{feff}');
         let mut add = |cells: Vec<String>| {
             text.push_str(&cells.join(dialect.separator().encode_utf8(&mut [0; 4])));
@@ -68,13 +68,13 @@ impl Report {
 }
 
 struct Table<'a> {
-    question: &'a Question,
+    request: &'a ReportRequest,
     dialect: Dialect,
 }
 
 impl Table<'_> {
     fn header(&self) -> Vec<String> {
-        let Question { query, spacing, percentiles, compare, .. } = self.question;
+        let ReportRequest { query, spacing, percentiles, compare, .. } = self.request;
         let chosen = |names: &[(&str, bool)]| -> Vec<String> {
             names.iter().filter(|(_, is_chosen)| *is_chosen).map(|(name, _)| (*name).to_owned()).collect()
         };
@@ -94,7 +94,7 @@ impl Table<'_> {
     }
 
     fn cells(&self, figures: &Figures) -> Vec<String> {
-        let zone = &self.question.zone;
+        let zone = &self.request.zone;
         let mut cells = Vec::new();
         if let Some(ms) = figures.start_ms {
             // The offset tells the two hours apart that have the same time when the clocks go back.
@@ -107,8 +107,7 @@ impl Table<'_> {
         cells.extend(amounts.map(|amount| self.dialect.number(amount)));
         cells.extend(figures.distinct_clients.map(|clients| clients.to_string()));
         let percentile = |percent: &f64| *figures.percentiles.as_ref()?.get(&percentile_name(*percent))?;
-        cells
-            .extend(self.question.percentiles.iter().map(|percent| self.dialect.number(percentile(percent))));
+        cells.extend(self.request.percentiles.iter().map(|percent| self.dialect.number(percentile(percent))));
         cells
     }
 }

@@ -1,7 +1,7 @@
 //! Aggregates over time. `ops/docs/develop/ingest-analytics.md` describes them for users.
 //!
 //! ```text
-//!  Question ─► period (open ends from the data) ─► edges (calendar) ─► Store::series ─► Report ─► JSON or CSV
+//!  ReportRequest ─► period (open ends from the data) ─► edges (calendar) ─► Store::series ─► Report ─► JSON or CSV
 //! ```
 //!
 //! The calendar stays here: stores only see edges in milliseconds.
@@ -29,7 +29,7 @@ const AUTOMATIC_INTERVALS: usize = 200;
 /// Queries of one request that run at the same time.
 const CONCURRENT_QUERIES: usize = 2;
 
-/// The intervals that a question asks for.
+/// The intervals that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spacing {
     Fixed(Interval),
@@ -39,7 +39,7 @@ pub(crate) enum Spacing {
 
 /// A request for aggregates.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Question {
+pub(crate) struct ReportRequest {
     /// Filters, groups and figures. Its edges are not used.
     pub(crate) query: SeriesQuery,
     /// Start of the period, inclusive.
@@ -54,9 +54,9 @@ pub(crate) struct Question {
     pub(crate) compare: bool,
 }
 
-/// Why a question has no response.
+/// Why a report cannot be made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unanswered {
+pub(crate) enum ReportError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The response would be too large.
@@ -88,9 +88,9 @@ struct Period {
     groups: BTreeMap<GroupKey, Figures>,
 }
 
-/// The aggregates that answer a question.
+/// The aggregates from which a report is made.
 #[derive(Debug, Default)]
-struct Findings {
+struct Aggregates {
     interval: Option<Interval>,
     /// The groups in the order of the response.
     keys: Vec<GroupKey>,
@@ -100,13 +100,13 @@ struct Findings {
     outside: u64,
 }
 
-impl Question {
-    /// Answers the question. Without a store there are no events.
-    pub(crate) async fn answer(&self, store: Option<&dyn Store>) -> Result<Report, Unanswered> {
-        Ok(Report::new(self, &self.findings(store).await?))
+impl ReportRequest {
+    /// Computes the report. Without a store there are no events.
+    pub(crate) async fn run(&self, store: Option<&dyn Store>) -> Result<Report, ReportError> {
+        Ok(Report::new(self, &self.aggregates(store).await?))
     }
 
-    async fn findings(&self, store: Option<&dyn Store>) -> Result<Findings, Unanswered> {
+    async fn aggregates(&self, store: Option<&dyn Store>) -> Result<Aggregates, ReportError> {
         let open = self.from_ms.unwrap_or(i64::MIN)..self.to_ms.unwrap_or(i64::MAX);
         let (interval, edges_ms, extent) = match (self.spacing, self.compare) {
             (None, false) => (None, vec![open.start, open.end], None),
@@ -120,7 +120,7 @@ impl Question {
             }
         };
         let mut found =
-            Findings { interval, now: Period { edges_ms, ..Period::default() }, ..Findings::default() };
+            Aggregates { interval, now: Period { edges_ms, ..Period::default() }, ..Aggregates::default() };
         if self.compare {
             let edges_ms = self.zone.before(interval, &found.now.edges_ms);
             found.before = Some(Period { edges_ms, ..Period::default() });
@@ -150,7 +150,7 @@ impl Question {
         &self,
         spacing: Option<Spacing>,
         extent: Option<&Range<i64>>,
-    ) -> Result<(Option<Interval>, Vec<i64>), Unanswered> {
+    ) -> Result<(Option<Interval>, Vec<i64>), ReportError> {
         let interval = match (spacing, extent) {
             (None, _) => {
                 let whole = extent.map(|extent| self.period(Interval::Day, extent));
@@ -182,20 +182,20 @@ impl Question {
         Interval::ALL.into_iter().find(fits)
     }
 
-    fn too_many(&self, asked: Interval, extent: &Range<i64>, groups: usize) -> Unanswered {
+    fn too_many(&self, asked: Interval, extent: &Range<i64>, groups: usize) -> ReportError {
         let most = MAX_INTERVALS.min(MAX_POINTS / groups.max(1));
-        Unanswered::TooManyPoints { asked, fitting: self.fitting(extent, most) }
+        ReportError::TooManyPoints { asked, fitting: self.fitting(extent, most) }
     }
 
     /// Whether the totals follow from the points, and the response is small enough whatever the groups are.
-    fn needs_points_only(&self, found: &Findings) -> bool {
+    fn needs_points_only(&self, found: &Aggregates) -> bool {
         let SeriesQuery { by_client, by_metric, top, distinct_clients, percentiles, .. } = self.query;
         let groups = if by_client || by_metric { top.map(|(count, _)| count) } else { Some(1) };
         let fits = groups.is_some_and(|groups| groups * found.now.edges_ms.len() <= MAX_POINTS);
         found.interval.is_some() && fits && !distinct_clients && !percentiles
     }
 
-    async fn fill_from_points(&self, store: &dyn Store, found: &mut Findings) -> Result<(), StoreError> {
+    async fn fill_from_points(&self, store: &dyn Store, found: &mut Aggregates) -> Result<(), StoreError> {
         let edges_ms = found.now.edges_ms.clone();
         let series = store.series(SeriesQuery { edges_ms, ..self.query.clone() }).await?;
         found.keys = series.iter().map(|series| series.key.clone()).collect();
@@ -211,9 +211,9 @@ impl Question {
     async fn fill(
         &self,
         store: &dyn Store,
-        found: &mut Findings,
+        found: &mut Aggregates,
         extent: Option<&Range<i64>>,
-    ) -> Result<(), Unanswered> {
+    ) -> Result<(), ReportError> {
         if self.needs_points_only(found) {
             return Ok(self.fill_from_points(store, found).await?);
         }

@@ -1,6 +1,6 @@
 //! The response of `GET /api/aggregations`. Members that a request does not ask for are absent.
 
-use super::{Findings, Period, Question};
+use super::{Aggregates, Period, ReportRequest};
 use crate::normalise::Amount;
 use crate::store::{GroupKey, Point, Sketch};
 use serde::Serialize;
@@ -126,9 +126,9 @@ fn percentile(point: &Point, percent: f64) -> Option<f64> {
 }
 
 impl Report {
-    pub(super) fn new(question: &Question, found: &Findings) -> Report {
-        let zone = &question.zone;
-        let has_period = found.interval.is_some() || question.compare;
+    pub(super) fn new(request: &ReportRequest, found: &Aggregates) -> Report {
+        let zone = &request.zone;
+        let has_period = found.interval.is_some() || request.compare;
         let dates = |period: &Period| match period.edges_ms[..] {
             [start, .., end] => {
                 Some(Dates { start_date: zone.format(start), end_date: zone.format(end - 1) })
@@ -136,8 +136,8 @@ impl Report {
             _ => None,
         };
         let comparison = |key: &GroupKey, interval: Option<usize>| Comparison {
-            figures: Figures::new(question, &found.now, key, interval),
-            previous: found.before.as_ref().map(|before| Figures::new(question, before, key, interval)),
+            figures: Figures::new(request, &found.now, key, interval),
+            previous: found.before.as_ref().map(|before| Figures::new(request, before, key, interval)),
         };
         let intervals = found.now.edges_ms.len().saturating_sub(1);
         let group = |key: &GroupKey| Group {
@@ -147,7 +147,7 @@ impl Report {
             points: found.interval.map(|_| (0..intervals).map(|at| comparison(key, Some(at))).collect()),
         };
         Report {
-            group_by: match (question.query.by_client, question.query.by_metric) {
+            group_by: match (request.query.by_client, request.query.by_metric) {
                 (false, false) => "none",
                 (true, false) => "clientId",
                 (false, true) => "metric",
@@ -157,7 +157,7 @@ impl Report {
             time_zone: has_period.then(|| zone.name().to_owned()),
             period: has_period.then(|| dates(&found.now)).flatten(),
             previous_period: found.before.as_ref().and_then(dates),
-            percentile_error: question.query.percentiles.then_some(Sketch::RELATIVE_ERROR),
+            percentile_error: request.query.percentiles.then_some(Sketch::RELATIVE_ERROR),
             events_outside: Some(found.outside).filter(|count| *count > 0),
             aggregations: found.keys.iter().map(group).collect(),
         }
@@ -166,7 +166,7 @@ impl Report {
 
 impl Figures {
     /// The figures of a group in the interval with this index, or its totals.
-    fn new(question: &Question, period: &Period, key: &GroupKey, interval: Option<usize>) -> Figures {
+    fn new(request: &ReportRequest, period: &Period, key: &GroupKey, interval: Option<usize>) -> Figures {
         let empty = Point::default();
         let group = period.groups.get(key);
         let point = group.and_then(|group| interval.map_or(Some(&group.total), |at| group.points.get(at)));
@@ -174,15 +174,15 @@ impl Figures {
         let start_ms = interval.and_then(|at| period.edges_ms.get(at).copied());
         let named = |percent: &f64| (percentile_name(*percent), percentile(point, *percent));
         Figures {
-            start: start_ms.map(|ms| question.zone.format(ms)),
+            start: start_ms.map(|ms| request.zone.format(ms)),
             start_ms,
             count: point.bucket.count,
             sum: point.bucket.sum.clone(),
             mean: point.bucket.sum.mean(point.bucket.count),
             min: point.bucket.min.clone(),
             max: point.bucket.max.clone(),
-            distinct_clients: question.query.distinct_clients.then(|| point.clients.unwrap_or(0)),
-            percentiles: question.query.percentiles.then(|| question.percentiles.iter().map(named).collect()),
+            distinct_clients: request.query.distinct_clients.then(|| point.clients.unwrap_or(0)),
+            percentiles: request.query.percentiles.then(|| request.percentiles.iter().map(named).collect()),
         }
     }
 }

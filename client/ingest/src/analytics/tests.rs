@@ -52,17 +52,17 @@ impl Fixture {
         Fixture { store, _directory: directory }
     }
 
-    async fn json(&self, question: &Question) -> Value {
-        let report = question.answer(Some(&self.store)).await.unwrap();
+    async fn json(&self, request: &ReportRequest) -> Value {
+        let report = request.run(Some(&self.store)).await.unwrap();
         serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap()
     }
 }
 
-fn in_berlin(interval: Option<Interval>, first: &str, last: &str) -> Question {
+fn in_berlin(interval: Option<Interval>, first: &str, last: &str) -> ReportRequest {
     let zone = Zone::parse("Europe/Berlin").unwrap();
     let from_ms = zone.bound(first).ok().map(|day| day.0);
     let to_ms = zone.bound(last).ok().map(|day| day.1);
-    Question { from_ms, to_ms, spacing: interval.map(Spacing::Fixed), zone, ..Question::default() }
+    ReportRequest { from_ms, to_ms, spacing: interval.map(Spacing::Fixed), zone, ..ReportRequest::default() }
 }
 
 fn column(list: &Value, pointer: &str) -> Value {
@@ -71,7 +71,7 @@ fn column(list: &Value, pointer: &str) -> Value {
 
 #[tokio::test]
 async fn a_plain_question_has_the_members_of_earlier_releases_only() {
-    let report = Question::default().answer(None).await.unwrap();
+    let report = ReportRequest::default().run(None).await.unwrap();
     assert_eq!(
         serde_json::to_string(&report).unwrap(),
         r#"{"groupBy":"none","aggregations":[{"count":0,"sum":0,"mean":null,"min":null,"max":null}]}"#
@@ -81,9 +81,9 @@ async fn a_plain_question_has_the_members_of_earlier_releases_only() {
 #[tokio::test]
 async fn open_ends_take_the_range_of_the_data_and_empty_intervals_are_present() {
     let fixture = Fixture::new().await;
-    let mut question = in_berlin(Some(Interval::Day), "", "");
-    question.query.distinct_clients = true;
-    let response = fixture.json(&question).await;
+    let mut request = in_berlin(Some(Interval::Day), "", "");
+    request.query.distinct_clients = true;
+    let response = fixture.json(&request).await;
     let period =
         json!({ "startDate": "2024-03-28T00:00:00.000+01:00", "endDate": "2024-04-03T23:59:59.999+02:00" });
     assert_eq!(response["period"], period);
@@ -92,17 +92,17 @@ async fn open_ends_take_the_range_of_the_data_and_empty_intervals_are_present() 
     assert_eq!(column(&group["points"], "/distinctClients"), json!([1, 1, 0, 2, 1, 0, 1]));
     assert_eq!((&group["count"], &group["distinctClients"]), (&json!(7), &json!(4)));
 
-    question.query.client = Some("big".into());
-    question.spacing = Some(Spacing::Automatic);
-    let response = fixture.json(&question).await;
+    request.query.client = Some("big".into());
+    request.spacing = Some(Spacing::Automatic);
+    let response = fixture.json(&request).await;
     assert_eq!(response["interval"], "minute");
     assert_eq!(
         column(&response["aggregations"][0]["points"], "/start"),
         json!(["2024-03-31T14:00:00.000+02:00"])
     );
-    question.query.client = Some("nobody".into());
-    question.compare = true;
-    let response = fixture.json(&question).await;
+    request.query.client = Some("nobody".into());
+    request.compare = true;
+    let response = fixture.json(&request).await;
     assert_eq!((response.get("period"), &response["aggregations"][0]["points"]), (None, &json!([])));
 }
 
@@ -110,15 +110,15 @@ async fn open_ends_take_the_range_of_the_data_and_empty_intervals_are_present() 
 async fn the_top_groups_are_compared_with_their_own_past() {
     let fixture = Fixture::new().await;
     for interval in [None, Some(Interval::Day)] {
-        let mut question = Question { compare: true, ..in_berlin(interval, "2024-03-31", "2024-04-02") };
-        question.query.by_client = true;
+        let mut request = ReportRequest { compare: true, ..in_berlin(interval, "2024-03-31", "2024-04-02") };
+        request.query.by_client = true;
         for (top, clients, before) in [
             (Some((1, Rank::Count)), json!(["=cmd"]), json!([1])),
             (Some((2, Rank::Sum)), json!(["big", "small"]), json!([0, 0])),
             (None, json!(["=cmd", "big", "old", "small"]), json!([1, 0, 100, 0])),
         ] {
-            question.query.top = top;
-            let response = fixture.json(&question).await;
+            request.query.top = top;
+            let response = fixture.json(&request).await;
             assert_eq!(response["previousPeriod"]["startDate"], "2024-03-28T00:00:00.000+01:00");
             assert_eq!(column(&response["aggregations"], "/clientId"), clients);
             assert_eq!(column(&response["aggregations"], "/previous/sum"), before);
@@ -128,9 +128,9 @@ async fn the_top_groups_are_compared_with_their_own_past() {
 
 #[tokio::test]
 async fn percentiles_keep_their_stated_error() {
-    let mut question = Question { percentiles: vec![0.0, 50.0, 100.0], ..Question::default() };
-    question.query.percentiles = true;
-    let response = Fixture::new().await.json(&question).await;
+    let mut request = ReportRequest { percentiles: vec![0.0, 50.0, 100.0], ..ReportRequest::default() };
+    request.query.percentiles = true;
+    let response = Fixture::new().await.json(&request).await;
     for (name, exact) in [("p0", -2.5), ("p50", 3.0), ("p100", 1000.0)] {
         let found = response["aggregations"][0]["percentiles"][name].as_f64().unwrap();
         assert!(
@@ -149,29 +149,29 @@ async fn too_many_points_are_refused_with_an_interval_that_fits() {
         ("1970-01-01", "", Some(Interval::Month)),
         ("", "9999-12-31", None),
     ] {
-        let refusal = in_berlin(Some(Interval::Minute), first, last).answer(Some(&fixture.store)).await;
+        let refusal = in_berlin(Some(Interval::Minute), first, last).run(Some(&fixture.store)).await;
         assert!(
-            matches!(refusal, Err(Unanswered::TooManyPoints { fitting, .. }) if fitting == expected),
+            matches!(refusal, Err(ReportError::TooManyPoints { fitting, .. }) if fitting == expected),
             "{first}"
         );
     }
     let week = 0..7 * 86_400_000;
-    let refusal = Question::default().too_many(Interval::Hour, &week, 500);
-    assert!(matches!(refusal, Unanswered::TooManyPoints { fitting: Some(Interval::Day), .. }));
+    let refusal = ReportRequest::default().too_many(Interval::Hour, &week, 500);
+    assert!(matches!(refusal, ReportError::TooManyPoints { fitting: Some(Interval::Day), .. }));
 }
 
 #[tokio::test]
 async fn csv_has_local_times_and_negative_amounts_stay_numbers() {
-    let mut question =
-        Question { compare: true, ..in_berlin(Some(Interval::Day), "2024-03-31", "2024-04-01") };
-    (question.query.by_client, question.query.top) = (true, Some((1, Rank::Count)));
-    let report = question.answer(Some(&Fixture::new().await.store)).await.unwrap();
+    let mut request =
+        ReportRequest { compare: true, ..in_berlin(Some(Interval::Day), "2024-03-31", "2024-04-01") };
+    (request.query.by_client, request.query.top) = (true, Some((1, Rank::Count)));
+    let report = request.run(Some(&Fixture::new().await.store)).await.unwrap();
     assert_eq!(
-        report.to_csv(&question, Dialect::DecimalPoint),
+        report.to_csv(&request, Dialect::DecimalPoint),
         "\u{feff}clientId,start,offset,count,sum,mean,min,max,\
          previousStart,previousOffset,previousCount,previousSum,previousMean,previousMin,previousMax\r\n\
          \"'=cmd\",2024-03-31 00:00:00,UTC+01:00,2,-3,-1.5,-2.5,-0.5,2024-03-29 00:00:00,UTC+01:00,1,1,1,1,1\r\n\
          \"'=cmd\",2024-04-01 00:00:00,UTC+02:00,0,0,,,,2024-03-30 00:00:00,UTC+01:00,0,0,,,\r\n"
     );
-    assert!(report.to_csv(&question, Dialect::DecimalComma).contains(";2;-3;-1,5;-2,5;-0,5;"));
+    assert!(report.to_csv(&request, Dialect::DecimalComma).contains(";2;-3;-1,5;-2,5;-0,5;"));
 }

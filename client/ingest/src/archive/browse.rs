@@ -1,4 +1,4 @@
-//! What users ask of an archive: its chunks and files, the events in them, a check, and restores.
+//! Users' operations on an archive: listing its chunks and files, reading their events, checking, and restoring.
 
 use super::ArchiveError::{self, NotFound, Refused};
 use super::catalog::{Entry, Restore};
@@ -161,7 +161,7 @@ impl Archive {
             let lines = move |mut rows: Vec<Row>| {
                 rows.retain(|row| {
                     EventId::parse(&row.event.id)
-                        .is_none_or(|id| !removals.cover(&row.event.tenant, &id, row.place(source)))
+                        .is_none_or(|id| !removals.cover(&row.event.tenant, &id, row.position(source)))
                 });
                 let mut lines = Vec::new();
                 for row in rows.iter().filter(|row| range.contains(&row.event.time_ms)) {
@@ -192,11 +192,11 @@ impl Archive {
                     "events can be restored for at most {MAX_KEEP}, not {keep}; change the retention"
                 ))
             })?;
-            let now_ms = self.client.now_ms();
+            let wall_ms = self.client.now_ms();
             self.ledger.sync().await?;
             self.ledger.with(|catalog| {
                 let counts = |restore: &&Restore| {
-                    restore.tenant == tenant && (restore.until_ms > now_ms || restore.requested_ms > now_ms - DAY_MS)
+                    restore.tenant == tenant && (restore.until_ms > wall_ms || restore.requested_ms > wall_ms - DAY_MS)
                 };
                 if !catalog.tenants.contains(&tenant) {
                     Err(NotFound(format!("the tenant '{tenant}' has no archived events")))
@@ -211,7 +211,7 @@ impl Archive {
             })?;
             let id = format!("{:016x}", self.nonce());
             let restore =
-                Restore { id, tenant, from_ms, to_ms, requested_ms: now_ms, until_ms: now_ms + keep_ms };
+                Restore { id, tenant, from_ms, to_ms, requested_ms: wall_ms, until_ms: wall_ms + keep_ms };
             self.ledger.append(Entry::Restore(restore.clone())).await?;
             Ok(restore)
         })
@@ -230,7 +230,7 @@ impl Archive {
     }
 
     /// Location and format, if this gateway has an archive.
-    pub(crate) fn place(&self) -> Option<(&str, Format)> {
+    pub(crate) fn location_and_format(&self) -> Option<(&str, Format)> {
         self.files.as_ref().map(|files| (files.location(), files.format))
     }
 

@@ -115,8 +115,8 @@ impl Catalog {
         self.of(source).last().map_or(0, |chunk| chunk.span.next)
     }
 
-    /// The end of the last hole of each source that has one. From there on the archive has every record.
-    pub(super) fn holes(&self) -> BTreeMap<Source, i64> {
+    /// The end of the last gap of each source that has one. From there on the archive has every record.
+    pub(super) fn gap_ends(&self) -> BTreeMap<Source, i64> {
         let spans = self.chunks.iter().map(|chunk| &chunk.span);
         spans.filter(|span| span.start > span.from).map(|span| (span.source(), span.start)).collect()
     }
@@ -145,7 +145,7 @@ impl Catalog {
     }
 
     /// The restores that have not ended.
-    pub(super) fn active_restores(&self, now_ms: i64) -> Vec<Restore> {
-        self.restores.iter().filter(|restore| restore.until_ms > now_ms).cloned().collect()
+    pub(super) fn active_restores(&self, wall_ms: i64) -> Vec<Restore> {
+        self.restores.iter().filter(|restore| restore.until_ms > wall_ms).cloned().collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The table `[ingest.archive]` of a gateway's own file: the place and the format of the archive.
+//! The table `[ingest.archive]` of a gateway's own file: the location and the format of the archive.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

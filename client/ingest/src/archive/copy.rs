@@ -4,11 +4,11 @@
 //! chunk a day.
 
 use super::ArchiveError::{self, Unavailable};
-use super::aside::aside;
 use super::catalog::{Entry, MAX_FILES};
 use super::files::Attempt;
 use super::manifest::{Chunk, Span};
 use super::row::{REMOVED, Row};
+use super::worker::run_on_thread;
 use crate::pipeline::Ingest;
 use crate::store::{EventLookup, Source, Store, Verdict, Write};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ const MAX_SKEW_MS: i64 = 3_600_000;
 /// will be due soon: a partition with few events gets one chunk a day.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
-    pub(super) now_ms: i64,
+    pub(super) wall_ms: i64,
     /// Shortest period of any tenant.
     pub(super) period_ms: i64,
 }
@@ -44,12 +44,13 @@ impl Schedule {
     /// Whether a record with this timestamp belongs into the chunk.
     pub(super) fn takes(self, timestamp_ms: i64, is_first: bool) -> bool {
         let lead_ms = if is_first { 0 } else { self.lead_ms() };
-        timestamp_ms < self.now_ms - self.period_ms + lead_ms || timestamp_ms > self.now_ms + MAX_SKEW_MS
+        timestamp_ms < self.wall_ms - self.period_ms + lead_ms || timestamp_ms > self.wall_ms + MAX_SKEW_MS
     }
 
     /// Whether to wait for more records. Other programs may write old timestamps, which are due at once.
     pub(super) fn waits(self, last: Option<&Chunk>, unarchived: i64) -> bool {
-        let is_recent = |last: &Chunk| self.now_ms.abs_diff(last.archived_ms) < self.lead_ms().unsigned_abs();
+        let is_recent =
+            |last: &Chunk| self.wall_ms.abs_diff(last.archived_ms) < self.lead_ms().unsigned_abs();
         unarchived <= 0 || (unarchived < WORTHWHILE_RECORDS && last.is_some_and(is_recent))
     }
 }
@@ -184,7 +185,7 @@ pub(super) async fn next_chunk(
     let files = archive.established().await?;
     let format = files.format;
     let nonce = archive.nonce();
-    let attempt = aside(move || Attempt::new(span, rows, format, schedule.now_ms, nonce)).await?;
+    let attempt = run_on_thread(move || Attempt::new(span, rows, format, schedule.wall_ms, nonce)).await?;
     let chunk = files.commit(&attempt).await?;
     tracing::info!(partition = %log.partition, from, next = chunk.span.next, "archived a chunk of events");
     archive.ledger.append(Entry::Chunk(chunk)).await?;
@@ -233,7 +234,7 @@ async fn rows_of(
                 )));
             }
             // Erased records get files of their own, which can be deleted.
-            let is_erased = removals.erase(&write.tenant, row.place(source));
+            let is_erased = removals.erase(&write.tenant, row.position(source));
             if *tenants.entry(write.tenant.clone()).or_insert(is_erased) != is_erased {
                 return Ok(rows);
             }

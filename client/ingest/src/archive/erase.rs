@@ -38,7 +38,7 @@ impl Eraser {
                 let erasure = erasure.clone();
                 let source = chunk.span.source();
                 let count = move |rows: Vec<Row>| {
-                    Ok(rows.iter().filter(|row| erasure.cut.covers(row.place(source))).count())
+                    Ok(rows.iter().filter(|row| erasure.cut.covers(row.position(source))).count())
                 };
                 if let Some(entry) = entry {
                     let erased = files.read(entry.clone(), count).await?;

@@ -18,13 +18,13 @@
 //! when a store drops details.
 
 use super::ArchiveError::{self, Damaged, Unavailable};
-use super::aside::aside;
 use super::codec::{self, MAX_FILE_BYTES};
 use super::config::{ArchiveConfig, Format};
 use super::manifest::{
     Chunk, FileEntry, Manifest, Span, Times, VERSION, check_version, checksum, directory_of,
 };
 use super::row::Row;
+use super::worker::run_on_thread;
 use crate::normalise::format_time;
 use crate::store::Source;
 use crate::tenant::Tenant;
@@ -64,11 +64,11 @@ impl Attempt {
         span: Span,
         rows: Vec<Row>,
         format: Format,
-        now_ms: i64,
+        wall_ms: i64,
         nonce: u64,
     ) -> Result<Attempt, ArchiveError> {
         let name = format!("{}{nonce:016x}", span.stem());
-        let newest_ms = Times::of(rows.iter().map(|row| row.event.received_ms)).last_ms.min(now_ms);
+        let newest_ms = Times::of(rows.iter().map(|row| row.event.received_ms)).last_ms.min(wall_ms);
         let mut by_tenant: BTreeMap<Tenant, Vec<Row>> = BTreeMap::new();
         for row in rows {
             by_tenant.entry(row.event.tenant.clone()).or_default().push(row);
@@ -95,7 +95,7 @@ impl Attempt {
             });
             contents.push(content);
         }
-        let manifest = Manifest { version: VERSION, span, archived_ms: now_ms, newest_ms, files };
+        let manifest = Manifest { version: VERSION, span, archived_ms: wall_ms, newest_ms, files };
         Ok(Attempt { name, manifest, contents })
     }
 }
@@ -265,7 +265,7 @@ impl Files {
             return Ok(None);
         }
         let content = content.ok_or_else(|| Damaged(format!("{path} is missing")))?;
-        aside(move || match checksum(&content) == sha256 {
+        run_on_thread(move || match checksum(&content) == sha256 {
             true => Ok(Some(content)),
             false => Err(Damaged(format!("{path} does not have the checksum of its manifest"))),
         })
@@ -287,7 +287,7 @@ impl Files {
         convert: impl FnOnce(Vec<Row>) -> Result<T, String> + Send + 'static,
     ) -> Result<T, ArchiveError> {
         let content = self.content(&file).await?;
-        aside(move || {
+        run_on_thread(move || {
             let rows =
                 content.map_or(Ok(Vec::new()), |content| codec::decode(file.format, content, file.records));
             rows.and_then(convert).map_err(|why| Damaged(format!("{}: {why}", file.path)))

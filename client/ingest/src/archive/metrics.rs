@@ -19,7 +19,7 @@ pub(crate) const BYTES: Metric =
     Metric::gauge("strandline_ingest_archive_bytes", &[], "Size of the files in the cluster's archive");
 
 pub(crate) fn gather(archive: &Archive, page: &mut Page) {
-    if archive.place().is_none() {
+    if archive.location_and_format().is_none() {
         return;
     }
     let size = archive.size();

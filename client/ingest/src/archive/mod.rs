@@ -10,9 +10,8 @@
 //!
 //! Invariants: the archive has a prefix of each partition, record for record. Nothing is dropped that the ledger
 //! does not list as archived, nor by a gateway that cannot reach the cluster's archive. The wall clock only decides
-//! when this happens. A store that lacks archived records answers no query.
+//! when this happens. A store that lacks archived records serves no query.
 
-mod aside;
 mod browse;
 mod catalog;
 mod codec;
@@ -28,6 +27,7 @@ mod retention;
 mod row;
 pub(crate) mod task;
 mod trim;
+mod worker;
 
 pub use browse::{FilePage, ListedFile};
 pub use catalog::Restore;
@@ -40,7 +40,7 @@ pub use row::ArchivedEvent;
 use crate::cluster_rules::RulesTopic;
 use crate::removal::{self, Removals};
 use crate::store::{Source, StoreError};
-use crate::topics::NoTopics;
+use crate::topics::TopicsError;
 use catalog::Entry;
 use files::Files;
 use ledger::Ledger;
@@ -82,10 +82,10 @@ pub enum ArchiveError {
     Refused(String),
 }
 
-impl From<NoTopics> for ArchiveError {
-    fn from(error: NoTopics) -> Self {
+impl From<TopicsError> for ArchiveError {
+    fn from(error: TopicsError) -> Self {
         match error {
-            NoTopics::Cluster(error) => error.into(),
+            TopicsError::Cluster(error) => error.into(),
             other => ArchiveError::Unavailable(other.to_string()),
         }
     }
@@ -98,7 +98,7 @@ pub struct Archive {
     ledger: Ledger,
     /// The topic with the removals. Commands have no pipeline that follows it.
     rules: tokio::sync::Mutex<RulesTopic>,
-    needs: Mutex<rebuild::Needs>,
+    rebuild_targets: Mutex<rebuild::RebuildTargets>,
     /// Outcome of the background task.
     pub(crate) report: watch::Sender<task::Report>,
 }
@@ -112,7 +112,7 @@ impl Archive {
         Ok(Archive {
             files: config.map(Files::new).transpose()?,
             ledger: Ledger::new(client.clone()),
-            needs: Mutex::default(),
+            rebuild_targets: Mutex::default(),
             rules: RulesTopic::new(client.clone()).into(),
             report: watch::Sender::default(),
             client,

@@ -7,7 +7,7 @@ use super::catalog::Catalog;
 use super::copy::{Log, SLICE, writes_of};
 use super::{Archive, ArchiveError};
 use crate::pipeline::Ingest;
-use crate::processor::{Extra, Processor, Work};
+use crate::processor::{DeadLetterData, Processor, Work};
 use crate::progress::Progress;
 use crate::store::{Batch, Source, Store};
 use crate::topics::Topics;
@@ -18,16 +18,16 @@ use strandline_client::{ErrorCode, OffsetSpec, TopicPartition};
 /// Timeout for the log start offsets when a store is opened.
 const STARTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the store needs of the archived records.
+/// The offsets up to which the store needs archived records, by source.
 #[derive(Debug, Default)]
-pub(super) struct Needs {
-    sources: BTreeMap<Source, Need>,
+pub(super) struct RebuildTargets {
+    sources: BTreeMap<Source, RebuildTarget>,
     /// Why the last replay has failed.
     error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Need {
+struct RebuildTarget {
     /// Below this offset only the archive has the records.
     replay: i64,
     /// Below this offset the store is incomplete.
@@ -36,25 +36,25 @@ struct Need {
 
 impl Archive {
     /// Whether the store is below one of the offsets that `needed` selects.
-    fn is_behind(&self, progress: &Progress, needed: fn(&Need) -> i64) -> bool {
-        let needs = self.needs.lock();
-        if needs.sources.is_empty() {
+    fn is_behind(&self, progress: &Progress, offset_of: fn(&RebuildTarget) -> i64) -> bool {
+        let targets = self.rebuild_targets.lock();
+        if targets.sources.is_empty() {
             return false;
         }
         let known = progress.known();
         let next = |source: &Source| known.get(&(source.topic_id, source.partition)).copied().unwrap_or(0);
-        needs.sources.iter().any(|(source, need)| next(source) < needed(need))
+        targets.sources.iter().any(|(source, target)| next(source) < offset_of(target))
     }
 
     /// Whether the store lacks records that only the archive has.
     pub(crate) fn needs_replay(&self, progress: &Progress) -> bool {
-        self.is_behind(progress, |need| need.replay)
+        self.is_behind(progress, |target| target.replay)
     }
 
-    /// Says why the store must not answer queries, if it lacks archived records.
+    /// Says why the store must not serve queries, if it lacks archived records.
     pub(crate) fn incomplete(&self, progress: &Progress) -> Option<&'static str> {
-        self.is_behind(progress, |need| need.complete.max(need.replay)).then(|| {
-            match self.needs.lock().error {
+        self.is_behind(progress, |target| target.complete.max(target.replay)).then(|| {
+            match self.rebuild_targets.lock().error {
                 Some(_) => {
                     "the store lacks archived events and cannot read them: the archive is missing or damaged"
                 }
@@ -79,7 +79,7 @@ async fn read_ledger(ingest: &Ingest, confirmed: bool) -> Result<(), ArchiveErro
     read
 }
 
-/// Notes what a store with these next offsets lacks, before it answers queries. The archive also has the records of
+/// Notes what a store with these next offsets lacks, before it serves queries. The archive also has the records of
 /// topics that were deleted since.
 pub(crate) async fn examine(
     ingest: &Ingest,
@@ -94,25 +94,26 @@ pub(crate) async fn examine(
     let ends = if behind.is_empty() { None } else { ingest.topics.ends(topics).await }.unwrap_or_default();
     let starts = log_starts(ingest, behind).await;
     let current = topics.shape().0.map(|(id, _)| id);
-    let mut needs = ingest.archive.needs.lock();
-    let before = std::mem::take(&mut needs.sources);
+    let mut targets = ingest.archive.rebuild_targets.lock();
+    let before = std::mem::take(&mut targets.sources);
     for (source, archived) in archived {
-        let mut need = before.get(&source).copied().unwrap_or_default();
-        need.replay = need.replay.max(starts.get(&source).copied().unwrap_or(0));
+        let mut target = before.get(&source).copied().unwrap_or_default();
+        target.replay = target.replay.max(starts.get(&source).copied().unwrap_or(0));
         if !current.contains(&source.topic_id) {
-            need.replay = archived;
+            target.replay = archived;
         } else if offsets.get(&source).is_none_or(|next| *next == 0) {
-            need.complete = archived;
+            target.complete = archived;
         }
         // After an unclean election the log may end before the archive does.
         let reachable = ends.get(&source).map_or(archived, |end| archived.min(*end));
-        let need = Need { replay: need.replay.min(archived), complete: need.complete.min(reachable) };
-        needs.sources.insert(source, need);
+        let target =
+            RebuildTarget { replay: target.replay.min(archived), complete: target.complete.min(reachable) };
+        targets.sources.insert(source, target);
     }
     Ok(())
 }
 
-/// Log start offsets, or none if a leader does not answer in time. Then the reader finds the gaps.
+/// Log start offsets, or none if a leader does not respond in time. Then the reader finds the gaps.
 async fn log_starts(ingest: &Ingest, sources: BTreeMap<TopicPartition, Source>) -> BTreeMap<Source, i64> {
     let wanted: Vec<_> = sources.keys().map(|partition| (partition.clone(), OffsetSpec::Earliest)).collect();
     let listed = tokio::time::timeout(STARTS_TIMEOUT, ingest.client.admin().list_offsets(wanted)).await;
@@ -158,15 +159,15 @@ pub(crate) async fn is_archived(ingest: &Ingest, batch: &Batch) -> Result<bool, 
             while archived(source).max(archived(*each)) < start && archive.adopt(files, *each).await? {}
         }
     }
-    let mut needs = archive.needs.lock();
+    let mut targets = archive.rebuild_targets.lock();
     for original in lineage.into_iter().filter(|each| *each != source) {
-        needs.sources.entry(original).or_default().replay = archived(original);
+        targets.sources.entry(original).or_default().replay = archived(original);
     }
     let end = archived(source).min(start);
     if end > batch.from {
-        needs.sources.entry(source).or_default().replay = end;
+        targets.sources.entry(source).or_default().replay = end;
     }
-    drop(needs);
+    drop(targets);
     Ok(end > batch.from || archive.needs_replay(&ingest.progress))
 }
 
@@ -179,7 +180,7 @@ pub(crate) async fn replay(
     let replayed = replay_all(ingest, store, processor).await;
     let replayed = replayed.map_err(|error| format!("cannot rebuild the store from the archive: {error}"));
     let error = replayed.clone().err();
-    let before = std::mem::replace(&mut ingest.archive.needs.lock().error, error.clone());
+    let before = std::mem::replace(&mut ingest.archive.rebuild_targets.lock().error, error.clone());
     if before.is_some() || error.is_some() {
         *ingest.health.error.lock() = error;
     }
@@ -192,18 +193,18 @@ async fn replay_all(
     processor: &mut Processor,
 ) -> Result<(), ArchiveError> {
     let archive = &ingest.archive;
-    let needs = archive.needs.lock().sources.clone();
-    if needs.values().all(|need| need.replay == 0) {
+    let targets = archive.rebuild_targets.lock().sources.clone();
+    if targets.values().all(|target| target.replay == 0) {
         return Ok(());
     }
     loop {
         // Other gateways may fill a shared store meanwhile.
         let offsets = store.offsets().await?;
         ingest.progress.advance(offsets.clone());
-        let behind = needs.iter().filter_map(|(source, need)| {
+        let behind = targets.iter().filter_map(|(source, target)| {
             let next = offsets.get(source).copied().unwrap_or(0);
             let chunk = archive.ledger.with(|catalog| catalog.chunk_at(*source, next));
-            Some((chunk.filter(|_| next < need.replay)?, next))
+            Some((chunk.filter(|_| next < target.replay)?, next))
         });
         // The oldest first: of two records of an event without a time, the earlier one gives it its time.
         let Some((chunk, mut from)) = behind.min_by_key(|(chunk, _)| chunk.archived_ms) else {
@@ -211,7 +212,7 @@ async fn replay_all(
         };
         let source = chunk.span.source();
         let mut records = archive.files().await?.records(&chunk).await?;
-        archive.needs.lock().error.take().inspect(|_| *ingest.health.error.lock() = None);
+        archive.rebuild_targets.lock().error.take().inspect(|_| *ingest.health.error.lock() = None);
         records.retain(|record| record.offset >= from);
         for slice in records.chunks(4 * SLICE) {
             let last = &slice[slice.len() - 1];
@@ -219,9 +220,10 @@ async fn replay_all(
             let next = last.offset + 1;
             let epoch = last.leader_epoch;
             let writes = writes_of(ingest, source, slice).await?;
-            let extras = slice.iter().map(|record| ((source, record.offset), Extra::of(record))).collect();
+            let letter_data =
+                slice.iter().map(|record| ((source, record.offset), DeadLetterData::of(record))).collect();
             let batches = vec![Batch { source, topic, from, next, epoch, writes }];
-            if processor.write(Work { batches, extras }).await.is_err() {
+            if processor.write(Work { batches, letter_data }).await.is_err() {
                 // The store was emptied meanwhile.
                 break;
             }

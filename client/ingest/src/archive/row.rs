@@ -5,7 +5,7 @@
 //! partitions, or until the files of an interrupted attempt are removed.
 
 use crate::normalise::format_time;
-use crate::removal::Place;
+use crate::removal::RecordPosition;
 use crate::store::{Source, Status, StoredEvent, Verdict, Write};
 use crate::tenant::Tenant;
 use base64::Engine;
@@ -187,8 +187,13 @@ impl Row {
         }
     }
 
-    pub(super) fn place(&self, source: Source) -> Place<'_> {
-        Place { topic: &self.topic, source, offset: self.offset, timestamp_ms: self.event.received_ms }
+    pub(super) fn position(&self, source: Source) -> RecordPosition<'_> {
+        RecordPosition {
+            topic: &self.topic,
+            source,
+            offset: self.offset,
+            timestamp_ms: self.event.received_ms,
+        }
     }
 
     /// The record as it was in the log.

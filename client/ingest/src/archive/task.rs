@@ -11,7 +11,7 @@ use super::erase::Eraser;
 use super::files::Files;
 use super::retention::RetentionRules;
 use super::row::Row;
-use super::trim::{Trimmed, Trimmer};
+use super::trim::{TrimOutcome, Trimmer};
 use crate::pipeline::{Ingest, Stage};
 use crate::store::{Batch, Expiry, Source, Status, Store};
 use futures::FutureExt;
@@ -38,7 +38,7 @@ const MAX_PROBLEMS: usize = 20;
 /// Outcome of the last round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// What has failed.
+    /// Descriptions of the failures.
     pub(crate) problems: Vec<String>,
     /// Why data that is due is kept.
     pub(crate) notes: Vec<String>,
@@ -89,12 +89,12 @@ async fn rounds(ingest: &Ingest) {
         if std::mem::replace(&mut seen, now) != seen {
             next_expiry = None;
         }
-        let now_ms = ingest.client.now_ms();
+        let wall_ms = ingest.client.now_ms();
         let mut round = Round {
             ingest,
             store,
             retention,
-            now_ms,
+            wall_ms,
             next_expiry: &mut next_expiry,
             problems: Vec::new(),
             notes: Vec::new(),
@@ -141,7 +141,7 @@ struct Round<'a> {
     ingest: &'a Ingest,
     store: Arc<dyn Store>,
     retention: &'a RetentionRules,
-    now_ms: i64,
+    wall_ms: i64,
     /// Earliest time of the next pass that drops details.
     next_expiry: &'a mut Option<Instant>,
     problems: Vec<String>,
@@ -164,7 +164,7 @@ impl Round<'_> {
     async fn run(&mut self, eraser: &mut Eraser, is_writable: &mut bool) -> Result<(), ArchiveError> {
         let archive = &self.ingest.archive;
         let files = archive.files().await?;
-        let restores = archive.ledger.with(|catalog| catalog.active_restores(self.now_ms));
+        let restores = archive.ledger.with(|catalog| catalog.active_restores(self.wall_ms));
         archive.report.send_modify(|report| {
             report.restored.retain(|id, _| restores.iter().any(|restore| restore.id == *id));
         });
@@ -191,7 +191,7 @@ impl Round<'_> {
             Err(error) => self.problems.push(format!("cannot delete the files of an erased tenant: {error}")),
         }
         let Some(period_ms) = self.retention.shortest().ms() else { return self.adopt(files).await };
-        let archived = self.archive_logs(files, Schedule { now_ms: self.now_ms, period_ms }).await?;
+        let archived = self.archive_logs(files, Schedule { wall_ms: self.wall_ms, period_ms }).await?;
         self.expire(archived, &restores).await?;
         files.sweep().await
     }
@@ -239,7 +239,7 @@ impl Round<'_> {
         // Gateways that begin in different places rarely write the same chunk.
         let first = (archive.nonce() % partitions.len().max(1) as u64) as usize;
         partitions.rotate_left(first);
-        let mut trimmer = Trimmer { ingest, retention: self.retention, now_ms: self.now_ms, groups: None };
+        let mut trimmer = Trimmer { ingest, retention: self.retention, wall_ms: self.wall_ms, groups: None };
         let mut archived = archive.ledger.with(Catalog::ends);
         let sources = archived.keys().copied().collect();
         let lacking = self.lacking(files, sources).await?;
@@ -268,9 +268,9 @@ impl Round<'_> {
         let start = log.check(ledger.with(|catalog| catalog.last(source)).as_deref()).await?;
         self.more |= copy::next_chunk(self.ingest, &*self.store, log, (start, processed), schedule).await?;
         match trimmer.step(log, start).await? {
-            Trimmed::Nothing => {}
-            Trimmed::OneChunk => self.more = true,
-            Trimmed::HeldBy(reader) => self.notes.push(format!(
+            TrimOutcome::Nothing => {}
+            TrimOutcome::OneChunk => self.more = true,
+            TrimOutcome::HeldBy(reader) => self.notes.push(format!(
                 "{}: the log keeps archived records until {reader} has read them or is deleted",
                 log.partition
             )),
@@ -286,7 +286,7 @@ impl Round<'_> {
         if archived.is_empty() || self.next_expiry.is_some_and(|next| Instant::now() < next) {
             return Ok(());
         }
-        let holes = self.ingest.archive.ledger.with(Catalog::holes);
+        let gap_ends = self.ingest.archive.ledger.with(Catalog::gap_ends);
         let mut is_done = true;
         for tenant in self.ingest.archive.ledger.with(|catalog| catalog.tenants.clone()) {
             let Some(period_ms) = self.retention.of(&tenant).ms() else { continue };
@@ -294,9 +294,9 @@ impl Round<'_> {
                 restores.iter().filter(|restore| restore.tenant == tenant).map(Restore::range).collect();
             let expiry = Expiry {
                 tenant,
-                before_ms: self.now_ms - period_ms,
+                before_ms: self.wall_ms - period_ms,
                 archived: archived.clone(),
-                holes: holes.clone(),
+                gap_ends: gap_ends.clone(),
                 except,
             };
             let mut more = true;

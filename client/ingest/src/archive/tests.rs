@@ -17,7 +17,7 @@ use strandline_client::{ConsumerRecord, Header};
 use tempfile::TempDir;
 
 const SOURCE: Source = Source { topic_id: [7; 16], partition: 2 };
-const NOW_MS: i64 = 1_800_000_000_000;
+const WALL_MS: i64 = 1_800_000_000_000;
 const DAY_MS: i64 = 86_400_000;
 const AMOUNTS: [&str; 6] =
     ["0", "1200", "-0.5", "0.000000000000000001", "-999999999999999999.999999999999999999", "100.01"];
@@ -27,7 +27,7 @@ const TENANTS: [&str; 3] = ["default", "../a/b%2F?#=é", "Default"];
 fn sample(offset: i64) -> (ConsumerRecord, Write) {
     let original = format!("{{\n\"n\": {offset}, \"text\": \"é\\\"\"}}");
     let (value, timestamp_ms): (Option<Bytes>, _) = match offset % 5 {
-        0 => (Some(original.clone().into()), NOW_MS - 5),
+        0 => (Some(original.clone().into()), WALL_MS - 5),
         1 => (None, i64::MAX),
         2 => (Some(Bytes::from_static(b"\xff\0")), i64::MIN),
         3 => (Some(Bytes::new()), -1),
@@ -79,7 +79,7 @@ fn attempt(offsets: Range<i64>, format: Format, nonce: u64) -> Attempt {
     };
     let rows =
         offsets.map(sample).map(|(record, write)| Row::new(&record, &write, None, &mut BTreeSet::new()));
-    Attempt::new(span, rows.collect(), format, NOW_MS, nonce).unwrap()
+    Attempt::new(span, rows.collect(), format, WALL_MS, nonce).unwrap()
 }
 
 /// An archive in a directory that does not exist yet, and direct access to its files.
@@ -101,7 +101,7 @@ async fn both_formats_give_every_record_back_byte_for_byte() {
     for format in [Format::Jsonl, Format::Parquet] {
         let (directory, files, _) = archive();
         let chunk = files.commit(&attempt(0..210, format, 1)).await.unwrap();
-        assert_eq!((chunk.records, chunk.tenants.len(), chunk.newest_ms), (210, 3, NOW_MS));
+        assert_eq!((chunk.records, chunk.tenants.len(), chunk.newest_ms), (210, 3, WALL_MS));
         let expected: Vec<_> = (0..210).map(|offset| sample(offset).0).collect();
         assert_eq!(files.records(&chunk).await.unwrap(), expected);
         assert_eq!(count(&directory).await, 4, "a file for each tenant, and the manifest");
@@ -251,8 +251,8 @@ fn chunk(offsets: Range<i64>, has_hole: bool) -> Chunk {
             start: offsets.start + i64::from(has_hole),
         },
         sha256: String::new(),
-        archived_ms: NOW_MS,
-        newest_ms: NOW_MS - 10 * DAY_MS,
+        archived_ms: WALL_MS,
+        newest_ms: WALL_MS - 10 * DAY_MS,
         times: Times { first_ms: 0, last_ms: 9 },
         records: 1,
         bytes: 1,
@@ -268,7 +268,7 @@ fn the_catalog_takes_only_chunks_that_continue_their_partition() {
     {
         catalog.apply(Entry::Chunk(chunk(offsets, has_hole)));
     }
-    assert_eq!((catalog.chunks.len(), catalog.archived(SOURCE), catalog.holes()[&SOURCE]), (2, 20, 11));
+    assert_eq!((catalog.chunks.len(), catalog.archived(SOURCE), catalog.gap_ends()[&SOURCE]), (2, 20, 11));
     let from = |offset| catalog.chunk_at(SOURCE, offset).map(|chunk| chunk.span.from);
     assert_eq!([0, 9, 10, 20].map(from), [Some(0), Some(0), Some(10), None]);
 }
@@ -282,7 +282,7 @@ fn the_log_keeps_a_chunk_until_it_is_due_for_every_tenant() {
         ("tenants.acme = '1s'", false),
     ] {
         assert_eq!(
-            trim::is_due(&chunk(0..1, false), &toml::from_str(rules).unwrap(), NOW_MS),
+            trim::is_due(&chunk(0..1, false), &toml::from_str(rules).unwrap(), WALL_MS),
             is_due,
             "{rules}"
         );
@@ -291,9 +291,9 @@ fn the_log_keeps_a_chunk_until_it_is_due_for_every_tenant() {
 
 #[test]
 fn a_chunk_begins_with_a_due_record_and_takes_those_of_the_next_day() {
-    let schedule = Schedule { now_ms: NOW_MS, period_ms: 30 * DAY_MS };
+    let schedule = Schedule { wall_ms: WALL_MS, period_ms: 30 * DAY_MS };
     let takes =
-        |age_hours: i64| [true, false].map(|first| schedule.takes(NOW_MS - age_hours * 3_600_000, first));
+        |age_hours: i64| [true, false].map(|first| schedule.takes(WALL_MS - age_hours * 3_600_000, first));
     assert_eq!(
         [takes(721), takes(700), takes(695), takes(0)],
         [[true; 2], [false, true], [false; 2], [false; 2]]
@@ -302,6 +302,6 @@ fn a_chunk_begins_with_a_due_record_and_takes_those_of_the_next_day() {
     let recent = chunk(0..1, false);
     assert!(schedule.waits(Some(&recent), 5) && !schedule.waits(Some(&recent), 50_000));
     assert!(!schedule.waits(None, 1) && schedule.waits(None, 0));
-    let earlier = Schedule { now_ms: NOW_MS - 400 * DAY_MS, ..schedule };
+    let earlier = Schedule { wall_ms: WALL_MS - 400 * DAY_MS, ..schedule };
     assert!(!earlier.waits(Some(&recent), 1), "the clock was ahead when the last chunk was written");
 }

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use strandline_client::{Client, TopicPartition};
 
 /// Whether the periods of all tenants of a chunk have passed.
-pub(super) fn is_due(chunk: &Chunk, retention: &RetentionRules, now_ms: i64) -> bool {
-    let has_passed = |period_ms| chunk.newest_ms < now_ms - period_ms;
+pub(super) fn is_due(chunk: &Chunk, retention: &RetentionRules, wall_ms: i64) -> bool {
+    let has_passed = |period_ms| chunk.newest_ms < wall_ms - period_ms;
     chunk.tenants.iter().all(|tenant| retention.of(tenant).ms().is_some_and(has_passed))
 }
 
 /// Result of a step.
-pub(super) enum Trimmed {
+pub(super) enum TrimOutcome {
     Nothing,
     OneChunk,
     /// This reader has not read the chunk yet.
@@ -27,27 +27,27 @@ pub(super) enum Trimmed {
 pub(super) struct Trimmer<'a> {
     pub(super) ingest: &'a Ingest,
     pub(super) retention: &'a RetentionRules,
-    pub(super) now_ms: i64,
+    pub(super) wall_ms: i64,
     /// Result of [`slowest_groups`], once it was needed.
     pub(super) groups: Option<BTreeMap<TopicPartition, (i64, String)>>,
 }
 
 impl Trimmer<'_> {
     /// Deletes the first chunk of a log that begins at `start`, if it is due.
-    pub(super) async fn step(&mut self, log: &Log<'_>, start: i64) -> Result<Trimmed, ArchiveError> {
+    pub(super) async fn step(&mut self, log: &Log<'_>, start: i64) -> Result<TrimOutcome, ArchiveError> {
         let ledger = &self.ingest.archive.ledger;
         let chunk = ledger.with(|catalog| catalog.chunk_at(log.source, start));
-        let Some(chunk) = chunk.filter(|chunk| is_due(chunk, self.retention, self.now_ms)) else {
-            return Ok(Trimmed::Nothing);
+        let Some(chunk) = chunk.filter(|chunk| is_due(chunk, self.retention, self.wall_ms)) else {
+            return Ok(TrimOutcome::Nothing);
         };
         if let Some(reader) = self.reader_before(log, chunk.span.next).await? {
-            return Ok(Trimmed::HeldBy(reader));
+            return Ok(TrimOutcome::HeldBy(reader));
         }
         // The files may have been written long ago, and are about to become the only copy.
         self.ingest.archive.files().await?.verify(&chunk).await?;
         log.check(ledger.with(|catalog| catalog.last(log.source)).as_deref()).await?;
         log.client.admin().delete_records(&log.partition, Some(chunk.span.next)).await?;
-        Ok(Trimmed::OneChunk)
+        Ok(TrimOutcome::OneChunk)
     }
 
     /// Names a consumer group or a webhook that has not read the log up to `end`.

@@ -5,10 +5,10 @@
 
 use super::sample::Sample;
 use super::topic::{RulesError, describe};
-use super::{Change, ClusterRules, InForce, changes, losses};
-use crate::normalise::{EventId, Normalised, Rules, RulesVersion, Sender, format_time};
+use super::{Change, ClusterRules, CompiledRevision, changes, losses};
+use crate::normalise::{EventId, NormalisedEvent, Rules, RulesVersion, Sender, format_time};
 use crate::record::{EVENTS, REJECTED};
-use crate::schemas::{Found, RECORD_MISMATCH};
+use crate::schemas::{CheckedEvent, RECORD_MISMATCH};
 use crate::store::{Verdict, Write};
 use crate::submit::identify;
 use crate::tenant::Tenant;
@@ -88,7 +88,7 @@ pub struct Example {
 }
 
 /// An accepted event, or the reason for its rejection.
-type Judgement = Result<(EventId, Normalised), String>;
+type Judgement = Result<(EventId, NormalisedEvent), String>;
 
 /// Tries `new` on the newest events.
 ///
@@ -103,8 +103,12 @@ pub fn run(
     Box::pin(async move {
         let losses = losses(client, &current, &new).await;
         let mut report = Report { changes: changes(&current, &new), losses, ..Report::default() };
-        let compile =
-            async { Ok::<_, String>((InForce::new(0, current, client)?, InForce::new(0, new, client)?)) };
+        let compile = async {
+            Ok::<_, String>((
+                CompiledRevision::new(0, current, client)?,
+                CompiledRevision::new(0, new, client)?,
+            ))
+        };
         let (current, new) = run_schema_work(compile).await.map_err(RulesError::Invalid)?;
         let Some(accepted) = describe(client, EVENTS, false).await? else { return Ok(report) };
         let version = RulesVersion::of_events(&accepted).map_err(RulesError::Unavailable)?;
@@ -131,14 +135,14 @@ impl Report {
     async fn compare(
         &mut self,
         events: &[Write],
-        current: &InForce,
-        new: &InForce,
+        current: &CompiledRevision,
+        new: &CompiledRevision,
         version: RulesVersion,
     ) -> Result<(), RulesError> {
         let (texts, [before, after]) = run_schema_work(async {
             let senders: Vec<Sender> =
                 events.iter().map(|event| sender_of(event, current.rules_of(version))).collect();
-            let judge = |rules: &InForce| -> Vec<Found> {
+            let judge = |rules: &CompiledRevision| -> Vec<CheckedEvent> {
                 let one = |(event, sender): (&Write, &Sender)| {
                     identify(
                         rules.rules_of(version),
@@ -222,9 +226,9 @@ fn sender_of(event: &Write, rules: &Rules) -> Sender {
     }
 }
 
-fn judgements(found: Vec<Found>, mismatches: Vec<(usize, String)>) -> Vec<Judgement> {
+fn judgements(found: Vec<CheckedEvent>, mismatches: Vec<(usize, String)>) -> Vec<Judgement> {
     let judge =
-        |(id, found): Found| found.map(|found| (id, found)).map_err(|rejection| rejection.to_string());
+        |(id, found): CheckedEvent| found.map(|found| (id, found)).map_err(|rejection| rejection.to_string());
     let mut all: Vec<Judgement> = found.into_iter().map(judge).collect();
     for (at, detail) in mismatches {
         all[at] = Err(format!("{MISMATCH}{detail}"));
@@ -234,7 +238,7 @@ fn judgements(found: Vec<Found>, mismatches: Vec<(usize, String)>) -> Vec<Judgem
 
 fn fields_of(judgement: &Judgement) -> BTreeMap<&'static str, String> {
     match judgement {
-        Ok((id, Normalised { tenant, event, .. })) => BTreeMap::from([
+        Ok((id, NormalisedEvent { tenant, event, .. })) => BTreeMap::from([
             ("tenant", tenant.to_string()),
             ("clientId", event.client.clone()),
             ("metric", event.metric.clone()),
@@ -259,7 +263,7 @@ mod tests {
         let refuse = Arc::new(|_| async { Err(ErrorKind::ConnectionRefused.into()) }.boxed());
         let client = Client::builder().bootstrap("node:7070").connector(refuse).build().unwrap();
         let [current, new] =
-            ["", new].map(|text| InForce::new(0, toml::from_str(text).unwrap(), &client).unwrap());
+            ["", new].map(|text| CompiledRevision::new(0, toml::from_str(text).unwrap(), &client).unwrap());
         let event = |text: &&str| {
             let record = ConsumerRecord {
                 topic: EVENTS.into(),

@@ -19,7 +19,7 @@
 use super::document::FileRules;
 use super::log::{History, Revision};
 use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, partition};
-use super::{ClusterRules, InForce, stamp};
+use super::{ClusterRules, CompiledRevision, stamp};
 use crate::config::IngestConfig;
 use crate::copies::restore::{RestoreMarker, UNFINISHED};
 use crate::link_cuts::REMEDY;
@@ -98,12 +98,12 @@ pub(crate) struct Follower {
     /// The rules of the gateway's file, if it has any.
     file: Option<FileRules>,
     /// The rules while the cluster has none: those of the file, or the defaults.
-    local: Arc<InForce>,
+    local: Arc<CompiledRevision>,
     /// The rules for records from before the first revision.
-    defaults: Arc<InForce>,
-    current: watch::Sender<Arc<InForce>>,
+    defaults: Arc<CompiledRevision>,
+    current: watch::Sender<Arc<CompiledRevision>>,
     removals: watch::Sender<Arc<Removals>>,
-    compiled: Mutex<VecDeque<(Revision, Arc<InForce>)>>,
+    compiled: Mutex<VecDeque<(Revision, Arc<CompiledRevision>)>>,
     outcome: Mutex<Outcome>,
     reader: tokio::sync::Mutex<Reader>,
 }
@@ -113,12 +113,12 @@ impl Follower {
     pub(crate) fn new(config: &IngestConfig, client: &Client) -> Result<Follower, String> {
         let document = ClusterRules::of_file(config);
         let has_rules = config.has_rules || document != ClusterRules::default();
-        let local = InForce::new(0, document, client)?;
+        let local = CompiledRevision::new(0, document, client)?;
         Ok(Follower {
             client: client.clone(),
             restore_marker: RestoreMarker::new(client.clone()),
             file: has_rules.then(|| FileRules::of(&local.document)),
-            defaults: InForce::new(0, ClusterRules::default(), client)?,
+            defaults: CompiledRevision::new(0, ClusterRules::default(), client)?,
             current: watch::Sender::new(local.clone()),
             local,
             compiled: Mutex::default(),
@@ -170,7 +170,7 @@ impl Follower {
     }
 
     /// The revision that applies now.
-    pub(super) async fn in_force(&self) -> Result<Arc<InForce>, RulesError> {
+    pub(super) async fn in_force(&self) -> Result<Arc<CompiledRevision>, RulesError> {
         if !self.outcome.lock().is_valid() {
             self.sync().await?;
         }
@@ -178,12 +178,12 @@ impl Follower {
     }
 
     /// The revision of the last sync, even if its lease has ended; `None` before the first, or if it is known to be wrong.
-    pub(crate) fn last_known(&self) -> Option<Arc<InForce>> {
+    pub(crate) fn last_known(&self) -> Option<Arc<CompiledRevision>> {
         let has_synced = self.outcome.lock().valid_until.is_some();
         has_synced.then(|| self.current.borrow().clone())
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<InForce>> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<CompiledRevision>> {
         self.current.subscribe()
     }
 
@@ -203,7 +203,7 @@ impl Follower {
             return self.outcome.lock().denied.clone().map_or(Ok(history), Err);
         }
         let mut topic = RulesTopic::new(self.client.clone());
-        timeout(POLL, topic.catch_up()).await.unwrap_or_else(|_| Err(no_answer()))?;
+        timeout(POLL, topic.catch_up()).await.unwrap_or_else(|_| Err(no_response()))?;
         Ok(topic.history().clone())
     }
 
@@ -217,7 +217,7 @@ impl Follower {
     pub(crate) async fn change(&self, proposal: &Proposal) -> Result<(Arc<History>, u64), RulesError> {
         // A copy, so that a slow change does not hold up the lease.
         let mut topic =
-            timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_answer())?.topic.clone();
+            timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_response())?.topic.clone();
         let late = |_| Err(RulesError::Unconfirmed(format!("no response within {CHANGE_TIMEOUT:?}")));
         let (revision, _) = timeout(CHANGE_TIMEOUT, topic.change(proposal)).await.unwrap_or_else(late)?;
         if self.sync().await.is_err() {
@@ -244,7 +244,7 @@ impl Follower {
         Ok(self.known_removals())
     }
 
-    /// The removals up to now, or the known ones if the topic does not answer soon.
+    /// The removals up to now, or the known ones if the topic does not respond soon.
     pub(crate) async fn newest_removals(&self) -> Arc<Removals> {
         let _ = timeout(POLL, self.sync()).await;
         self.known_removals()
@@ -253,7 +253,7 @@ impl Follower {
     /// Writes removals. This gateway knows them when the call returns.
     pub(crate) async fn remove(&self, removals: Vec<Removal>) -> Result<(), RulesError> {
         let mut topic =
-            timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_answer())?.topic.clone();
+            timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_response())?.topic.clone();
         let late = |_| Err(RulesError::Unconfirmed(format!("no response within {CHANGE_TIMEOUT:?}")));
         timeout(CHANGE_TIMEOUT, topic.remove(removals)).await.unwrap_or_else(late)?;
         self.sync().await.map(drop).map_err(|error| RulesError::Unconfirmed(error.to_string()))
@@ -274,11 +274,15 @@ impl Follower {
                 None => Err(RulesError::Unavailable(format!("the topic {RULES} has lost records"))),
             }
         };
-        timeout(SYNC_TIMEOUT, complete).await.unwrap_or_else(|_| Err(no_answer()))
+        timeout(SYNC_TIMEOUT, complete).await.unwrap_or_else(|_| Err(no_response()))
     }
 
     /// Compiles a revision of the history; 0 is the time before its first.
-    pub(super) async fn compile(&self, history: &History, number: u64) -> Result<Arc<InForce>, RulesError> {
+    pub(super) async fn compile(
+        &self,
+        history: &History,
+        number: u64,
+    ) -> Result<Arc<CompiledRevision>, RulesError> {
         let Some(revision) = history.get(number) else {
             return Ok(if history.newest() == 0 { &self.local } else { &self.defaults }.clone());
         };
@@ -288,7 +292,7 @@ impl Follower {
             return Ok(in_force);
         }
         let in_force =
-            run_schema_work(async { InForce::new(number, revision.document(), &self.client) }).await;
+            run_schema_work(async { CompiledRevision::new(number, revision.document(), &self.client) }).await;
         let in_force = in_force.map_err(RulesError::Unavailable)?;
         let mut compiled = self.compiled.lock();
         compiled.push_front((revision.clone(), in_force.clone()));
@@ -313,7 +317,7 @@ impl Follower {
             }
             self.read(&mut reader, began).await
         };
-        let synced = timeout(SYNC_TIMEOUT, work).await.unwrap_or_else(|_| Err(no_answer()));
+        let synced = timeout(SYNC_TIMEOUT, work).await.unwrap_or_else(|_| Err(no_response()));
         if let Err(error) = &synced {
             self.outcome.lock().last = Some(Err(error.clone()));
         }
@@ -443,12 +447,12 @@ impl Follower {
             return;
         }
         let imported =
-            timeout(IMPORT_TIMEOUT, reader.topic.import(file)).await.unwrap_or_else(|_| Err(no_answer()));
+            timeout(IMPORT_TIMEOUT, reader.topic.import(file)).await.unwrap_or_else(|_| Err(no_response()));
         reader.import_at = imported.is_err().then(|| Instant::now() + RETRY_REFUSED);
         reader.import_error = imported.err().map(|error| error.to_string());
     }
 
-    fn warning_about_file(&self, reader: &Reader, in_force: &InForce) -> Option<String> {
+    fn warning_about_file(&self, reader: &Reader, in_force: &CompiledRevision) -> Option<String> {
         if let Some(error) = &reader.import_error {
             return Some(format!(
                 "the rules of this gateway's file (ingest.config) could not be imported: {error}"
@@ -470,7 +474,7 @@ impl Outcome {
     }
 }
 
-fn no_answer() -> RulesError {
+fn no_response() -> RulesError {
     RulesError::Unavailable(format!("the topic {RULES} does not respond, so the current rules are unknown"))
 }
 

@@ -7,14 +7,14 @@ use crate::pipeline::Ingest;
 use crate::record;
 use crate::schemas::SchemaChecks;
 use crate::store::{Source, Write};
-use crate::topics::NoTopics;
+use crate::topics::TopicsError;
 use std::ops::Deref;
 use std::sync::Arc;
 use strandline_client::{Client, ConsumerRecord};
 use tokio::sync::watch;
 
 /// A compiled revision of the rules.
-pub(crate) struct InForce {
+pub(crate) struct CompiledRevision {
     /// Number of the revision; 0 while the cluster has no rules.
     pub(crate) revision: u64,
     pub(crate) document: ClusterRules,
@@ -23,12 +23,12 @@ pub(crate) struct InForce {
     compiled: [Rules; RulesVersion::ALL.len()],
 }
 
-impl InForce {
+impl CompiledRevision {
     /// Compiles a document. The error is its first invalid key, and why it is invalid.
     pub(crate) fn new(revision: u64, document: ClusterRules, client: &Client) -> Result<Arc<Self>, String> {
         let compiled = document.compile()?;
         let schema_checks = SchemaChecks::new(&document.schemas, client)?;
-        Ok(Arc::new(InForce { revision, document, schema_checks, compiled }))
+        Ok(Arc::new(CompiledRevision { revision, document, schema_checks, compiled }))
     }
 
     /// The rules for normalising, in this version.
@@ -40,7 +40,7 @@ impl InForce {
 /// A revision in the version of the rules that the topics have. It dereferences to the rules for normalising.
 #[derive(Clone)]
 pub(crate) struct ActiveRules {
-    pub(crate) in_force: Arc<InForce>,
+    pub(crate) in_force: Arc<CompiledRevision>,
     pub(crate) version: RulesVersion,
 }
 
@@ -57,7 +57,7 @@ impl Ingest {
     ///
     /// # Errors
     /// If this gateway cannot be sure that it knows the newest revision.
-    pub(crate) async fn in_force(&self) -> Result<Arc<InForce>, NoTopics> {
+    pub(crate) async fn in_force(&self) -> Result<Arc<CompiledRevision>, TopicsError> {
         Ok(self.cluster_rules.in_force().await?)
     }
 
@@ -72,7 +72,7 @@ impl Ingest {
 
     /// Announces each new revision. The first value may be older than the cluster's rules: before acting on it,
     /// call [`in_force`](Self::in_force).
-    pub(crate) fn watch_rules(&self) -> watch::Receiver<Arc<InForce>> {
+    pub(crate) fn watch_rules(&self) -> watch::Receiver<Arc<CompiledRevision>> {
         self.cluster_rules.subscribe()
     }
 
@@ -80,7 +80,7 @@ impl Ingest {
     ///
     /// # Errors
     /// As [`in_force`](Self::in_force), or if the cluster does not say which version it uses.
-    pub(crate) async fn rules(&self) -> Result<ActiveRules, NoTopics> {
+    pub(crate) async fn rules(&self) -> Result<ActiveRules, TopicsError> {
         Ok(ActiveRules { in_force: self.in_force().await?, version: self.topics.version().await? })
     }
 
@@ -93,11 +93,11 @@ impl Ingest {
     pub(crate) async fn writes_of(
         &self,
         records: &[(Source, &ConsumerRecord)],
-    ) -> Result<Vec<Write>, NoTopics> {
+    ) -> Result<Vec<Write>, TopicsError> {
         let mut writes = Vec::with_capacity(records.len());
         // The rules are needed from the first record of another program on.
         let mut settled: Option<(Arc<History>, RulesVersion)> = None;
-        let mut last: Option<Arc<InForce>> = None;
+        let mut last: Option<Arc<CompiledRevision>> = None;
         for (source, record) in records {
             if let Some(write) = record::read_with(record, None) {
                 writes.push(write);

@@ -27,7 +27,7 @@ pub use changes::{Change, changes};
 pub use document::ClusterRules;
 pub use draft::Draft;
 pub(crate) use follower::{Follower, RulesState};
-pub(crate) use in_force::{ActiveRules, InForce};
+pub(crate) use in_force::{ActiveRules, CompiledRevision};
 pub use log::{History, Revision};
 pub use losses::losses;
 pub use topic::{Proposal, RULES, RulesError, RulesTopic};

@@ -17,7 +17,7 @@ use strandline_client::{
 };
 use strandline_gateway::extension::run_schema_work;
 
-/// Topic of the revisions. The rights on it are the rights to see and to change the rules.
+/// Topic of the revisions. The permissions on it are the permissions to see and to change the rules.
 pub const RULES: &str = "ingest.rules";
 /// Interval at which gateways look for the topic while it does not exist.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -107,7 +107,7 @@ impl RulesTopic {
     /// topic that does not exist has no revisions.
     ///
     /// # Errors
-    /// If the cluster does not answer or refuses, or a later release has written a record.
+    /// If the cluster does not respond or refuses, or a later release has written a record.
     #[inline(never)]
     pub fn catch_up(&mut self) -> BoxFuture<'_, Result<(), RulesError>> {
         Box::pin(async move {
@@ -293,8 +293,8 @@ impl RulesTopic {
             ))
         })??;
         // A copy of the topic knows the earlier records by this time, also those of a producer whose clock is ahead.
-        let now_ms = self.client.now_ms();
-        start.time_ms = start.time_ms.clamp(now_ms, now_ms + MAX_SKEW_MS);
+        let wall_ms = self.client.now_ms();
+        start.time_ms = start.time_ms.clamp(wall_ms, wall_ms + MAX_SKEW_MS);
         self.append(&[start.encode()]).await?;
         self.catch_up().await
     }

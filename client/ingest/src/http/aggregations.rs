@@ -2,8 +2,8 @@
 
 use super::parameters::Parameters;
 use super::scope::scope;
-use super::{Mounted, complete_store, of_store, pipeline};
-use crate::analytics::{Dialect, Interval, Question, Report, Spacing, Unanswered, Zone};
+use super::{MountedPipeline, complete_store, of_store, pipeline};
+use crate::analytics::{Dialect, Interval, Report, ReportError, ReportRequest, Spacing, Zone};
 use crate::store::{Rank, SeriesQuery};
 use axum::Json;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -91,10 +91,14 @@ const KNOWN: &[&str] = &[
             content((Report = "application/json"), (String = "text/csv")))
     )
 )]
-pub(super) async fn aggregations(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Response, Problem> {
+pub(super) async fn aggregations(
+    mounted: MountedPipeline,
+    uri: Uri,
+    _: ReadRequest,
+) -> Result<Response, Problem> {
     let parameters = Parameters::parse(&uri, KNOWN)?;
     let ingest = pipeline(&mounted)?;
-    let mut question = question(&parameters, ingest.zone().await)?;
+    let mut request = report_request(&parameters, ingest.zone().await)?;
     let formats = [
         ("json", None),
         ("csv", Some(Dialect::DecimalPoint)),
@@ -103,20 +107,20 @@ pub(super) async fn aggregations(mounted: Mounted, uri: Uri, _: ReadRequest) -> 
     let dialect = choice(&parameters, "format", &formats)?.flatten();
     let tenant = parameters.text("tenant")?;
     let scope = scope(ingest, AclOperation::Read, tenant.as_deref()).await?;
-    question.query.tenant = scope.tenant.clone();
+    request.query.tenant = scope.tenant.clone();
     let store = complete_store(ingest, Some(&scope.tenant)).await?;
-    let report = question.answer(store.as_deref()).await?;
+    let report = request.run(store.as_deref()).await?;
     let Some(dialect) = dialect else { return Ok(Json(report).into_response()) };
     let headers = [
         (CONTENT_TYPE, "text/csv; charset=utf-8"),
         (CONTENT_DISPOSITION, "attachment; filename=\"aggregations.csv\""),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    Ok((headers, report.to_csv(&question, dialect)).into_response())
+    Ok((headers, report.to_csv(&request, dialect)).into_response())
 }
 
-/// The question of a request, about the default tenant.
-fn question(parameters: &Parameters, default_zone: Zone) -> Result<Question, Problem> {
+/// Reads the parameters of a request for a report, which is about the default tenant.
+fn report_request(parameters: &Parameters, default_zone: Zone) -> Result<ReportRequest, Problem> {
     let (by_client, by_metric) = match parameters.text("groupBy")?.as_deref() {
         None | Some("none") => (false, false),
         Some("clientId") => (true, false),
@@ -131,7 +135,7 @@ fn question(parameters: &Parameters, default_zone: Zone) -> Result<Question, Pro
     let (from_ms, to_ms) = parameters.range_in(&zone)?;
     let fixed = Interval::ALL.map(|interval| (interval.name(), Spacing::Fixed(interval)));
     let percentiles = percentiles(parameters)?;
-    Ok(Question {
+    Ok(ReportRequest {
         query: SeriesQuery {
             client: parameters.text("clientId")?,
             metric: parameters.text("metric")?,
@@ -200,11 +204,11 @@ fn percentiles(parameters: &Parameters) -> Result<Vec<f64>, Problem> {
     Ok(found)
 }
 
-impl From<Unanswered> for Problem {
-    fn from(error: Unanswered) -> Problem {
+impl From<ReportError> for Problem {
+    fn from(error: ReportError) -> Problem {
         let fitting = match error {
-            Unanswered::Store(error) => return of_store(error),
-            Unanswered::TooManyPoints { fitting, .. } => fitting.map(Interval::name),
+            ReportError::Store(error) => return of_store(error),
+            ReportError::TooManyPoints { fitting, .. } => fitting.map(Interval::name),
         };
         let problem = Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "too-many-points", error.to_string());
         match fitting {
@@ -220,14 +224,14 @@ impl From<Unanswered> for Problem {
 mod tests {
     use super::*;
 
-    fn parse(query: &str) -> Result<Question, Problem> {
-        question(&Parameters::parse(&format!("/?{query}").parse().unwrap(), KNOWN)?, Zone::default())
+    fn parse(query: &str) -> Result<ReportRequest, Problem> {
+        report_request(&Parameters::parse(&format!("/?{query}").parse().unwrap(), KNOWN)?, Zone::default())
     }
 
     #[test]
     fn dates_are_read_in_the_zone_even_if_its_plus_is_not_escaped() {
-        let question = parse("timeZone=+05:45&startDate=1970-01-02&endDate=1970-01-02").unwrap();
-        assert_eq!((question.from_ms, question.to_ms), (Some(65_700_000), Some(152_100_000)));
+        let request = parse("timeZone=+05:45&startDate=1970-01-02&endDate=1970-01-02").unwrap();
+        assert_eq!((request.from_ms, request.to_ms), (Some(65_700_000), Some(152_100_000)));
     }
 
     #[test]

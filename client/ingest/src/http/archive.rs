@@ -1,9 +1,9 @@
 //! The routes under `/api/archive`: state, files, their events, and restores. Each is about one tenant.
 
+use super::concurrency::{ConcurrencyLimit, Permit};
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
-use super::turns::{Turn, Turns};
-use super::{Mounted, complete_pipeline};
+use super::{MountedPipeline, complete_pipeline};
 use crate::archive::{Archive, ArchiveError, Format, ListedFile, Period, Restore};
 use crate::normalise::format_time;
 use crate::pipeline::Ingest;
@@ -24,11 +24,11 @@ use utoipa::ToSchema;
 const MAX_LIMIT: u32 = 200;
 /// Number of downloads that the process holds in memory.
 const MAX_DOWNLOADS: usize = 4;
-/// Time for which a download waits for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a download waits for a permit.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Deadline for reading the ledger and the files for one request.
 const TIMEOUT: Duration = Duration::from_secs(25);
-/// What a tenant learns about an error, whose text may have offsets and the names of other tenants.
+/// The text that a tenant sees in place of an error, which may have offsets and the names of other tenants.
 const HIDDEN: &str = "the archive has a problem; an operator sees it in GET /api/archive";
 
 /// Retention and restores of a tenant, and the state of the archive on this gateway.
@@ -86,7 +86,7 @@ impl RestoreDocument {
     fn new(restore: Restore, archive: &Archive) -> Self {
         let events = archive.report.borrow().restored.get(&restore.id).copied();
         RestoreDocument {
-            state: match (events, archive.place()) {
+            state: match (events, archive.location_and_format()) {
                 (Some(_), _) => "restored",
                 (None, Some(_)) => "pending",
                 (None, None) => "requested",
@@ -110,7 +110,7 @@ impl RestoreDocument {
     responses((status = 200, description = "Retention, restores and problems", body = StatusAnswer))
 )]
 pub(super) async fn status(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<StatusAnswer>, Problem> {
@@ -123,8 +123,8 @@ pub(super) async fn status(
         let report = archive.report.borrow();
         (report.problems.clone(), report.notes.clone())
     };
-    let place = archive.place();
-    let state = match (place, problems.is_empty()) {
+    let storage = archive.location_and_format();
+    let state = match (storage, problems.is_empty()) {
         (None, _) => "off",
         (Some(_), true) => "ok",
         (Some(_), false) => "failing",
@@ -143,8 +143,8 @@ pub(super) async fn status(
         reasons,
         restores: restores.into_iter().map(|restore| RestoreDocument::new(restore, archive)).collect(),
         archive: scope.is_operator.then(|| Whole {
-            location: place.map(|(location, _)| location.to_owned()),
-            format: place.map(|(_, format)| format),
+            location: storage.map(|(location, _)| location.to_owned()),
+            format: storage.map(|(_, format)| format),
             files: size.files,
             records: size.records,
             bytes: size.bytes,
@@ -197,7 +197,11 @@ struct FileDocument {
     ),
     responses((status = 200, description = "Files", body = FilesAnswer))
 )]
-pub(super) async fn files(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<FilesAnswer>, Problem> {
+pub(super) async fn files(
+    mounted: MountedPipeline,
+    uri: Uri,
+    _: ReadRequest,
+) -> Result<Json<FilesAnswer>, Problem> {
     let known = ["tenant", "startDate", "endDate", "after", "limit"];
     let (ingest, parameters, scope) = begin(&mounted, &uri, Read, &known).await?;
     let range = range(ingest, &parameters).await?;
@@ -223,7 +227,7 @@ pub(super) async fn files(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<
 /// A body that counts as a download until it is sent.
 struct Download {
     lines: Bytes,
-    _turn: Turn,
+    _permit: Permit,
 }
 
 impl AsRef<[u8]> for Download {
@@ -248,13 +252,13 @@ impl AsRef<[u8]> for Download {
     ),
     responses((status = 200, description = "One event a line", content_type = "application/x-ndjson"))
 )]
-pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Response, Problem> {
-    static DOWNLOADS: Turns = Turns::new(MAX_DOWNLOADS);
+pub(super) async fn events(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> Result<Response, Problem> {
+    static DOWNLOADS: ConcurrencyLimit = ConcurrencyLimit::new(MAX_DOWNLOADS);
     let (ingest, parameters, scope) =
         begin(&mounted, &uri, Read, &["file", "tenant", "startDate", "endDate"]).await?;
     let id = parameters.text("file")?.filter(|id| id.bytes().all(|b| b.is_ascii_hexdigit()));
     let id = id.ok_or_else(|| Problem::invalid("file must be an id from GET /api/archive/files"))?;
-    let turn = tokio::time::timeout(TURN_TIMEOUT, DOWNLOADS.take(&scope)).await.map_err(|_| {
+    let permit = tokio::time::timeout(PERMIT_TIMEOUT, DOWNLOADS.acquire(&scope)).await.map_err(|_| {
         unavailable(format!(
             "a gateway serves {MAX_DOWNLOADS} downloads at once, and half as many of one tenant"
         ))
@@ -265,7 +269,7 @@ pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result
         (CONTENT_TYPE, "application/x-ndjson".to_owned()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"events-{id}.jsonl\"")),
     ];
-    Ok((headers, Bytes::from_owner(Download { lines, _turn: turn })).into_response())
+    Ok((headers, Bytes::from_owner(Download { lines, _permit: permit })).into_response())
 }
 
 /// Bring archived events back into the lists of all gateways
@@ -291,7 +295,7 @@ pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result
     )
 )]
 pub(super) async fn restore(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<RestoreDocument>), Problem> {
@@ -308,7 +312,7 @@ pub(super) async fn restore(
     let archive = &ingest.archive;
     let restore =
         within(&scope, archive.restore(scope.tenant.clone(), parameters.range(ingest).await?, keep)).await?;
-    if archive.place().is_some() {
+    if archive.location_and_format().is_some() {
         let mut report = archive.report.subscribe();
         let done = report.wait_for(|report| report.restored.contains_key(&restore.id));
         let _ = tokio::time::timeout(ingest.config.wait(), done).await;
@@ -318,7 +322,7 @@ pub(super) async fn restore(
 }
 
 async fn begin<'a>(
-    mounted: &'a Mounted,
+    mounted: &'a MountedPipeline,
     uri: &Uri,
     operation: AclOperation,
     known: &[&str],

@@ -3,12 +3,12 @@
 //! The list comes from the store, which has an index for it. The other routes need the letters themselves, and find
 //! them by reading the dead-letter topic.
 
+use super::concurrency::{ConcurrencyLimit, Permit};
 use super::events::{EventDocument, json_or_text};
 use super::parameters::Parameters;
 use super::queries::page;
 use super::scope::{Scope, scope};
-use super::turns::{Turn, Turns};
-use super::{Mounted, complete_pipeline};
+use super::{MountedPipeline, complete_pipeline};
 use crate::dead_letters::{FoundLetter, Letters, Selection, read_without, redrive};
 use crate::normalise::{EventId, format_time};
 use crate::pipeline::Ingest;
@@ -26,12 +26,12 @@ use utoipa::ToSchema;
 
 /// Maximum number of letters on a page.
 const MAX_LIMIT: u32 = 1_000;
-/// Time for which a request waits for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a request waits for a permit.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which a request reads the topic.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests of this process that may hold letters in memory at the same time.
-static TURNS: Turns = Turns::new(2);
+static CONCURRENCY: ConcurrencyLimit = ConcurrencyLimit::new(2);
 
 /// Failed events, the newest first.
 #[derive(Serialize, ToSchema)]
@@ -93,7 +93,11 @@ pub(super) struct RedriveAnswer {
     ),
     responses((status = 200, description = "Failed events", body = ListAnswer))
 )]
-pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<ListAnswer>, Problem> {
+pub(super) async fn list(
+    mounted: MountedPipeline,
+    uri: Uri,
+    _: ReadRequest,
+) -> Result<Json<ListAnswer>, Problem> {
     let ingest = complete_pipeline(&mounted)?;
     let parameters = Parameters::parse(&uri, &["tenant", "clientId", "before", "limit"])?;
     let scope = scope(ingest, Read, parameters.text("tenant")?.as_deref()).await?;
@@ -120,12 +124,12 @@ pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<J
     responses((status = 200, description = "The dead letter", body = LetterDocument))
 )]
 pub(super) async fn show(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(id): PathParams<String>,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<LetterDocument>, Problem> {
-    let (scope, letters, _turn) = read(complete_pipeline(&mounted)?, Read, &uri, Some(&id)).await?;
+    let (scope, letters, _permit) = read(complete_pipeline(&mounted)?, Read, &uri, Some(&id)).await?;
     let FoundLetter { letter, failed_ms, redriven, .. } = latest(&letters, &id)?;
     Ok(Json(LetterDocument {
         id: letter.id.to_string(),
@@ -156,13 +160,13 @@ pub(super) async fn show(
     responses((status = 200, description = "The event is in the log again", body = RedriveAnswer))
 )]
 pub(super) async fn redrive_one(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(id): PathParams<String>,
     uri: Uri,
     _request: WriteRequest,
 ) -> Result<Json<RedriveAnswer>, Problem> {
     let ingest = complete_pipeline(&mounted)?;
-    let (scope, letters, _turn) = read(ingest, Write, &uri, Some(&id)).await?;
+    let (scope, letters, _permit) = read(ingest, Write, &uri, Some(&id)).await?;
     let found = latest(&letters, &id)?;
     // Redrives count for no quota, so repeating one would fill the log of all tenants.
     if found.redriven && !scope.is_operator {
@@ -188,12 +192,12 @@ pub(super) async fn redrive_one(
     responses((status = 200, description = "The events are in the log again", body = RedriveAnswer))
 )]
 pub(super) async fn redrive_all(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     _request: WriteRequest,
 ) -> Result<Json<RedriveAnswer>, Problem> {
     let ingest = complete_pipeline(&mounted)?;
-    let (_, letters, _turn) = read(ingest, Write, &uri, None).await?;
+    let (_, letters, _permit) = read(ingest, Write, &uri, None).await?;
     let open = letters.found.values().filter(|found| !found.redriven);
     let open: Vec<&DeadLetter> = open.map(|found| &found.letter).collect();
     redrive(&ingest.client, &open).await.map_err(|error| {
@@ -203,24 +207,24 @@ pub(super) async fn redrive_all(
     Ok(Json(RedriveAnswer { redriven: open.len(), more: letters.more }))
 }
 
-/// Checks the caller's right, and reads the letters of its tenant: all, or those of one event. The turn must be
+/// Checks the caller's permission, and reads the letters of its tenant: all, or those of one event. The permit must be
 /// held as long as the letters.
 async fn read(
     ingest: &Ingest,
     operation: AclOperation,
     uri: &Uri,
     id: Option<&str>,
-) -> Result<(Scope, Letters, Turn), Problem> {
+) -> Result<(Scope, Letters, Permit), Problem> {
     let requested = Parameters::parse(uri, &["tenant"])?.text("tenant")?;
     let scope = scope(ingest, operation, requested.as_deref()).await?;
     let invalid = || Problem::invalid("the id of an event has 64 hexadecimal digits");
     let event = id.map(|id| EventId::parse(id).ok_or_else(invalid)).transpose()?;
-    let Ok(turn) = tokio::time::timeout(TURN_TIMEOUT, TURNS.take(&scope)).await else {
+    let Ok(permit) = tokio::time::timeout(PERMIT_TIMEOUT, CONCURRENCY.acquire(&scope)).await else {
         return Err(busy("other requests are reading the dead letters"));
     };
     let selection = Selection { tenant: Some(scope.tenant.clone()), event };
     let removals = ingest.cluster_rules.removals().await?;
-    Ok((scope, read_without(&ingest.client, &removals, selection, READ_TIMEOUT).await?, turn))
+    Ok((scope, read_without(&ingest.client, &removals, selection, READ_TIMEOUT).await?, permit))
 }
 
 fn latest<'a>(letters: &'a Letters, id: &str) -> Result<&'a FoundLetter, Problem> {

@@ -3,13 +3,13 @@
 use super::body::{Body, no_events, parse};
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
-use super::{Mounted, complete_store, pipeline};
+use super::{MountedPipeline, complete_store, pipeline};
 use crate::normalise::{Amount, ColumnChoice, Review, Rules, RulesVersion, Sender, format_time};
 use crate::otlp;
 use crate::pipeline::Ingest;
 use crate::record::upload_id;
 use crate::store::{Status, StoredEvent};
-use crate::submit::{Options, Outcome, Patience, Submitted};
+use crate::submit::{Options, Outcome, SubmittedEvent, WaitBudget};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -21,13 +21,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
-use strandline_gateway::extension::{aside, is_readable, once_per_key};
+use strandline_gateway::extension::{is_readable, offload, once_per_key};
 use strandline_gateway::http::extract::{Upload, WriteRequest};
 use strandline_gateway::http::logs::{LogsExported, in_any_encoding};
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
-/// An event in a response.
+/// An event in an answer.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = IngestedEvent)]
 #[serde(rename_all = "camelCase")]
@@ -174,8 +174,8 @@ fn is_zero(count: &usize) -> bool {
     *count == 0
 }
 
-fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument {
-    let Submitted { id, rejection, outcome, .. } = submitted;
+fn document(index: usize, submitted: SubmittedEvent, scope: &Scope) -> ResultDocument {
+    let SubmittedEvent { id, rejection, outcome, .. } = submitted;
     let of = |status| ResultDocument {
         index,
         id: id.to_string(),
@@ -245,7 +245,7 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
 )]
 pub(super) async fn post(
     State(app): State<AppState>,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     Upload(request): Upload,
 ) -> Response {
@@ -272,26 +272,26 @@ const QUICK_TABLE_BYTES: usize = 16 << 10;
 
 async fn ingest_and_wait(
     app: AppState,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     submission: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let is_large = request.is_large();
     let work = Box::pin(carry_out(app, mounted, submission, request));
-    if is_large { aside::run(work).await } else { aside::on_demand(work).await }
+    if is_large { offload::run(work).await } else { offload::on_demand(work).await }
 }
 
 async fn carry_out(
     app: AppState,
-    mounted: Mounted,
-    Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload, mut patience }: Submission,
+    mounted: MountedPipeline,
+    Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload, mut budget }: Submission,
     mut request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let rules = &patience.wait(ingest.rules()).await??;
+    let rules = &budget.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
     if body.len() > QUICK_TABLE_BYTES && !matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
-        aside::begin().await;
+        offload::begin().await;
     }
     // Each log record of an export repeats its resource, and each row of a table its header.
     let most = app.config.max_inflight_bytes.max(8 * body.len() + (1 << 20));
@@ -306,11 +306,11 @@ async fn carry_out(
     }
     app.count_expansion(&mut request, bytes)?;
     if bytes > QUICK_BYTES || events.len() > QUICK_EVENTS {
-        aside::begin().await;
+        offload::begin().await;
     }
     let upload = (!dry_run && (is_upload || columns.is_some())).then(|| upload_id(&ingest.client));
     let options = Options {
-        patience,
+        budget,
         sender,
         simulate_failure,
         wait: true,
@@ -389,7 +389,7 @@ async fn carry_out(
 )]
 pub(super) async fn export_logs(
     State(app): State<AppState>,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     Upload(request): Upload,
 ) -> Response {
@@ -398,7 +398,7 @@ pub(super) async fn export_logs(
 
 async fn ingest_logs(
     app: AppState,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<Json<LogsExported>, Problem> {
@@ -486,7 +486,7 @@ struct Position {
 )]
 pub(super) async fn register(
     State(app): State<AppState>,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     Upload(request): Upload,
 ) -> Response {
@@ -496,23 +496,23 @@ pub(super) async fn register(
     };
     let tenant = submission.scope.tenant.clone();
     once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
-        aside::run_if(request.is_large(), Box::pin(register_one(mounted, submission, request)))
+        offload::run_if(request.is_large(), Box::pin(register_one(mounted, submission, request)))
     })
     .await
 }
 
 async fn register_one(
-    mounted: Mounted,
-    Submission { scope, sender, simulate_failure, choice, mut patience, .. }: Submission,
+    mounted: MountedPipeline,
+    Submission { scope, sender, simulate_failure, choice, mut budget, .. }: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let rules = &patience.wait(ingest.rules()).await??;
+    let rules = &budget.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, None, rules, &choice)?.events;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options {
-        patience,
+        budget,
         sender,
         simulate_failure,
         wait: false,
@@ -522,7 +522,7 @@ async fn register_one(
     let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };
-    let Submitted { id, rejection, outcome, .. } = one;
+    let SubmittedEvent { id, rejection, outcome, .. } = one;
     let (status, topic, partition, offset) = match (outcome, rejection) {
         (Outcome::Unwritten(error), _) => return Err(error.into()),
         (_, Some(rejection)) => {
@@ -553,12 +553,12 @@ struct Submission {
     choice: ColumnChoice,
     dry_run: bool,
     is_upload: bool,
-    patience: Patience,
+    budget: WaitBudget,
 }
 
 impl Submission {
-    /// Checks the caller's right. That must happen before it gets the response to an earlier request.
-    async fn check(app: &AppState, mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
+    /// Checks the caller's permission. That must happen before it gets the response to an earlier request.
+    async fn check(app: &AppState, mounted: &MountedPipeline, uri: &Uri) -> Result<Submission, Problem> {
         let ingest = pipeline(mounted)?;
         let columns = ["clientColumn", "metricColumn", "amountColumn", "timeColumn"];
         let mut known = vec!["simulateFailure", "tenant", "sheet"];
@@ -568,8 +568,8 @@ impl Submission {
         let parameters = Parameters::parse(uri, &known)?;
         let [client, metric, amount, time] = columns.map(|name| parameters.text(name));
         let requested = parameters.text("tenant")?;
-        let mut patience = Patience(app.config.request_timeout);
-        let scope = patience.wait(scope(ingest, AclOperation::Write, requested.as_deref())).await??;
+        let mut budget = WaitBudget(app.config.request_timeout);
+        let scope = budget.wait(scope(ingest, AclOperation::Write, requested.as_deref())).await??;
         let may_name_tenant = scope.is_operator && requested.is_none();
         let sender = Sender { tenant: scope.tenant.clone(), may_name_tenant };
         Ok(Submission {
@@ -582,7 +582,7 @@ impl Submission {
             },
             dry_run: parameters.flag("dryRun")?,
             is_upload: parameters.flag("upload")?,
-            patience,
+            budget,
         })
     }
 }

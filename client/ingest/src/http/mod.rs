@@ -3,6 +3,7 @@
 mod aggregations;
 mod archive;
 mod body;
+mod concurrency;
 mod dead_letters;
 mod events;
 mod parameters;
@@ -15,17 +16,16 @@ mod scope;
 mod status;
 mod stream;
 mod tenants;
-mod turns;
 mod webhooks;
 
 use super::cluster_rules::RULES;
 use super::pipeline::{Ingest, Stage};
 use super::record::EVENTS;
-use super::schemas::Unchecked;
+use super::schemas::SchemaCheckError;
 use super::store::{Store, StoreError};
-use super::submit::NotSubmitted;
+use super::submit::SubmitError;
 use super::tenant::Tenant;
-use super::topics::NoTopics;
+use super::topics::TopicsError;
 use axum::Extension;
 use axum::http::StatusCode;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep};
 /// Interval between looks at a store that a query waits for.
 const STORE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The routes of the pipeline. Without one, they answer with 503.
+/// The routes of the pipeline. Without one, they respond with 503.
 ///
 /// Handlers with [`Rule::LoggedIn`] call [`scope::scope`], which checks the permission for the caller's tenant.
 pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Vec<Route> {
@@ -121,10 +121,10 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
 ];
 
 /// Extractor of the pipeline, which is absent if ingestion is disabled.
-type Mounted = Extension<Option<Arc<Ingest>>>;
+type MountedPipeline = Extension<Option<Arc<Ingest>>>;
 
 /// The pipeline, or a problem if this gateway has none.
-fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
+fn pipeline(mounted: &MountedPipeline) -> Result<&Arc<Ingest>, Problem> {
     mounted.0.as_ref().ok_or_else(|| {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-ingestion", "this gateway does not ingest events")
             .hint("start it with --ingest-store sqlite:PATH or postgres://…, or use a gateway that does")
@@ -132,7 +132,7 @@ fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
 }
 
 /// Like [`pipeline`], for routes that read the topics themselves: a copy of them must be complete.
-fn complete_pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
+fn complete_pipeline(mounted: &MountedPipeline) -> Result<&Arc<Ingest>, Problem> {
     let ingest = pipeline(mounted)?;
     match ingest.stage() {
         Stage::Waiting(why) => Err(unavailable(why)),
@@ -200,29 +200,31 @@ fn unavailable(detail: String) -> Problem {
         .retry_after(Duration::from_secs(1))
 }
 
-impl From<NoTopics> for Problem {
-    fn from(error: NoTopics) -> Problem {
+impl From<TopicsError> for Problem {
+    fn from(error: TopicsError) -> Problem {
         match error {
-            NoTopics::Cluster(error) => error.into(),
-            NoTopics::Rules(error) => error.into(),
-            NoTopics::NotSeen => {
+            TopicsError::Cluster(error) => error.into(),
+            TopicsError::Rules(error) => error.into(),
+            TopicsError::NotSeen => {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", error.to_string())
                     .hint("try again in a moment")
                     .retry_after(Duration::from_secs(1))
             }
-            NoTopics::Restoring => unavailable(error.to_string()),
-            NoTopics::Later(why) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-unavailable", why),
+            TopicsError::Restoring => unavailable(error.to_string()),
+            TopicsError::Later(why) => {
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-unavailable", why)
+            }
         }
     }
 }
 
-impl From<NotSubmitted> for Problem {
-    fn from(error: NotSubmitted) -> Problem {
+impl From<SubmitError> for Problem {
+    fn from(error: SubmitError) -> Problem {
         match error {
-            NotSubmitted::Topics(error) => error.into(),
-            NotSubmitted::Cluster(error) => error.into(),
-            NotSubmitted::Store(error) => of_store(error),
-            NotSubmitted::TimedOut { may_be_written } => {
+            SubmitError::Topics(error) => error.into(),
+            SubmitError::Cluster(error) => error.into(),
+            SubmitError::Store(error) => of_store(error),
+            SubmitError::TimedOut { may_be_written } => {
                 let (status, kind) = if may_be_written {
                     (StatusCode::GATEWAY_TIMEOUT, "outcome-unknown")
                 } else {
@@ -233,9 +235,9 @@ impl From<NotSubmitted> for Problem {
                     .hint("send the same request again; events with a timestamp that were already written count once")
                     .retry_after(Duration::from_secs(1))
             }
-NotSubmitted::Refused(refusal) => refusal.into(),
-            NotSubmitted::Unchecked(error @ Unchecked::Store(_)) => unavailable(error.to_string()),
-            NotSubmitted::Unchecked(error @ Unchecked::Schema { .. }) => {
+SubmitError::Refused(refusal) => refusal.into(),
+            SubmitError::Unchecked(error @ SchemaCheckError::Store(_)) => unavailable(error.to_string()),
+            SubmitError::Unchecked(error @ SchemaCheckError::Schema { .. }) => {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schema-unavailable", error.to_string())
                     .hint("send the events again later; `strandline schema describe SUBJECT` shows whether the schema exists")
                     .retry_after(Duration::from_secs(1))

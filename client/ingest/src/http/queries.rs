@@ -3,7 +3,7 @@
 use super::events::EventDocument;
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
-use super::{Mounted, complete_store, of_store, pipeline};
+use super::{MountedPipeline, complete_store, of_store, pipeline};
 use crate::normalise::EventId;
 use crate::pipeline::Ingest;
 use crate::store::{EventFilter, Status, StoredEvent};
@@ -57,7 +57,7 @@ pub(super) struct EventsAnswer {
     responses((status = 200, description = "Events", body = EventsAnswer))
 )]
 pub(super) async fn events(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<EventsAnswer>, Problem> {

@@ -28,8 +28,8 @@ pub(super) fn note_tenant() {
 
 /// The layer around all routes of the pipeline.
 pub(super) async fn layer(request: Request, next: Next) -> Response {
-    let answer = async { (next.run(request).await, IS_TENANT.with(Cell::get)) };
-    let (response, is_tenant) = IS_TENANT.scope(Cell::new(false), answer).await;
+    let handled = async { (next.run(request).await, IS_TENANT.with(Cell::get)) };
+    let (response, is_tenant) = IS_TENANT.scope(Cell::new(false), handled).await;
     let status = response.status().as_u16();
     if !is_tenant || status < 400 || ABOUT_REQUEST.contains(&status) {
         return response;

@@ -1,12 +1,12 @@
 //! `GET /api/uploads`, `DELETE /api/events` and `POST /api/tenants/erase`.
 
+use super::concurrency::ConcurrencyLimit;
 use super::parameters::Parameters;
 use super::scope::scope;
-use super::turns::Turns;
-use super::{Mounted, complete_store, of_store, pipeline, unavailable};
+use super::{MountedPipeline, complete_store, of_store, pipeline, unavailable};
 use crate::normalise::{Amount, EventId, format_time};
 use crate::pipeline::Ingest;
-use crate::removal::{NotRemoved, Removal};
+use crate::removal::{Removal, RemovalError};
 use crate::store::{EventFilter, Selection, Store, StoreError};
 use crate::tenant::Tenant;
 use axum::Json;
@@ -23,14 +23,14 @@ use utoipa::ToSchema;
 
 /// Most events that one request takes back.
 const MAX_EVENTS: u32 = 100_000;
-/// Timeout for a turn, and for the store to reach the end of the log.
+/// Timeout for a permit, and for the store to reach the end of the log.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between looks at a store that is removing events.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The parameters that select events in place of `upload`.
 const FILTERS: [&str; 4] = ["clientId", "metric", "startDate", "endDate"];
 /// Requests of this process that may hold selected events in memory at the same time.
-static TURNS: Turns = Turns::new(2);
+static CONCURRENCY: ConcurrencyLimit = ConcurrencyLimit::new(2);
 
 /// Uploads, the newest first.
 #[derive(Serialize, ToSchema)]
@@ -88,7 +88,7 @@ pub(super) struct Erasure {
     responses((status = 200, description = "Uploads", body = UploadsAnswer))
 )]
 pub(super) async fn uploads(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<UploadsAnswer>, Problem> {
@@ -136,7 +136,7 @@ pub(super) async fn uploads(
     )
 )]
 pub(super) async fn take_back(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
@@ -166,8 +166,8 @@ pub(super) async fn take_back(
         limit: MAX_EVENTS + 1,
         ..EventFilter::default()
     };
-    let turn = timeout(TIMEOUT, TURNS.take(&scope)).await;
-    let _turn = turn.map_err(|_| unavailable("other requests are taking events back".into()))?;
+    let permit = timeout(TIMEOUT, CONCURRENCY.acquire(&scope)).await;
+    let _permit = permit.map_err(|_| unavailable("other requests are taking events back".into()))?;
     let store = current_store(ingest, tenant).await?;
     let mut found = store.select(Selection { upload, filter }).await.map_err(|error| match error {
         StoreError::Expired { minute_ms } => {
@@ -216,7 +216,7 @@ pub(super) async fn take_back(
     )
 )]
 pub(super) async fn erase(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
@@ -271,8 +271,8 @@ async fn remove(
         ..Removal::default()
     };
     ingest.remove(removal, events, is_operator).await.map_err(|error| match error {
-        NotRemoved::Rules(error) => Problem::from(error).may_have_happened(true).hint("repeat the request"),
-        NotRemoved::Limit { .. } => {
+        RemovalError::Rules(error) => Problem::from(error).may_have_happened(true).hint("repeat the request"),
+        RemovalError::Limit { .. } => {
             Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "too-many-removals", error.to_string())
         }
     })?;

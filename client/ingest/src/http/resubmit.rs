@@ -1,14 +1,14 @@
 //! `POST /api/events/resubmit`. The store finds the rejected events, and the log has their records.
 
+use super::concurrency::ConcurrencyLimit;
 use super::parameters::Parameters;
 use super::queries::{cursor_of, parse_cursor};
 use super::scope::scope;
-use super::turns::Turns;
-use super::{Mounted, complete_store, of_store, pipeline};
+use super::{MountedPipeline, complete_store, of_store, pipeline};
 use crate::normalise::EventId;
 use crate::pipeline::Ingest;
 use crate::record::{EVENTS, REJECTED};
-use crate::resubmit::{Counts, Outcome, Outcomes, Rejects, STEP};
+use crate::resubmit::{Counts, Outcome, Outcomes, RejectedRecords, STEP};
 use crate::store::{EventFilter, EventLookup, Status, StoredEvent};
 use crate::tenant::Tenant;
 use axum::Json;
@@ -22,12 +22,12 @@ use strandline_gateway::http::problem::Problem;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-/// Timeout of a step, including the wait for its turn.
+/// Timeout of a step, including the wait for a permit.
 const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 /// Bytes of the log that are fetched at once. A record keeps its page in memory.
 const PAGE_BYTES: u32 = 64 << 10;
 /// Requests of this process that may hold rejected events in memory at the same time.
-static TURNS: Turns = Turns::new(2);
+static CONCURRENCY: ConcurrencyLimit = ConcurrencyLimit::new(2);
 /// The parameters that select among all rejected events.
 const FILTERS: [&str; 4] = ["clientId", "startDate", "endDate", "before"];
 
@@ -101,7 +101,7 @@ struct ResultDocument {
     responses((status = 200, description = "The outcome of each rejected event", body = Answer))
 )]
 pub(super) async fn resubmit(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<Json<Answer>, Problem> {
@@ -112,7 +112,7 @@ pub(super) async fn resubmit(
     let may_read = scope.may_read().await?;
     let ids = chosen_ids(&request.json()?, &parameters)?;
     let step = async {
-        let _turn = TURNS.take(&scope).await;
+        let _permit = CONCURRENCY.acquire(&scope).await;
         let (rows, next) = find(ingest, &scope.tenant, &ids, &parameters).await?;
         let failed = |id: EventId, why: &str| (id, Outcome::Failed(why.to_owned()));
         let mut outcomes: Outcomes =
@@ -202,12 +202,12 @@ async fn find(
 }
 
 /// Reads the records of these rows. Those that the log no longer has are left out.
-async fn fetch(ingest: &Ingest, mut rows: Vec<StoredEvent>) -> Result<Rejects, Problem> {
+async fn fetch(ingest: &Ingest, mut rows: Vec<StoredEvent>) -> Result<RejectedRecords, Problem> {
     rows.retain(|row| [EVENTS, REJECTED].contains(&row.topic.as_str()));
     rows.sort_by(|one, other| {
         (&one.topic, one.partition, one.offset).cmp(&(&other.topic, other.partition, other.offset))
     });
-    let mut rejects = Rejects::new();
+    let mut rejects = RejectedRecords::new();
     let mut page = Vec::new();
     for row in rows {
         let is_it = |record: &&strandline_client::ConsumerRecord| {

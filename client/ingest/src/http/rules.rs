@@ -1,6 +1,6 @@
 //! `/api/rules`: the rules of the cluster, their history, changes and dry runs.
 
-use super::{Mounted, pipeline};
+use super::{MountedPipeline, pipeline};
 use crate::cluster_rules::{
     ClusterRules, Draft, History, Proposal, RULES, Revision, RulesError, changes, dry_run,
 };
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::time::Duration;
 use strandline_client::AclOperation;
-use strandline_gateway::extension::{Requester, Right, run_schema_work};
+use strandline_gateway::extension::{Permission, Requester, run_schema_work};
 use strandline_gateway::http::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
 use tokio::sync::Semaphore;
@@ -24,8 +24,8 @@ const PAGE: usize = 20;
 const MAX_PAGE: usize = 100;
 /// Number of dry runs at once. Each holds its events in memory.
 static DRY_RUNS: Semaphore = Semaphore::const_new(2);
-/// Time that a dry run waits for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a dry run waits for a permit.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A revision without its rules.
 #[derive(Serialize, ToSchema)]
@@ -104,7 +104,10 @@ impl Answer {
     tag = "ingest",
     responses((status = 200, description = "The newest revision", body = Answer))
 )]
-pub(super) async fn current(mounted: Mounted, _request: ReadRequest) -> Result<Json<Answer>, Problem> {
+pub(super) async fn current(
+    mounted: MountedPipeline,
+    _request: ReadRequest,
+) -> Result<Json<Answer>, Problem> {
     let follower = &pipeline(&mounted)?.cluster_rules;
     let history = follower.history().await?;
     let before = history.document(history.newest().saturating_sub(1));
@@ -142,7 +145,7 @@ pub(super) struct Page {
     responses((status = 200, description = "Revisions, newest first", body = Page))
 )]
 pub(super) async fn history(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     QueryParams(range): QueryParams<Range>,
     _request: ReadRequest,
 ) -> Result<Json<Page>, Problem> {
@@ -171,7 +174,7 @@ pub(super) async fn history(
     responses((status = 200, description = "The revision", body = Answer))
 )]
 pub(super) async fn revision(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(number): PathParams<u64>,
     _request: ReadRequest,
 ) -> Result<Json<Answer>, Problem> {
@@ -229,11 +232,11 @@ impl Request {
     request_body = Request,
     responses((status = 200, description = "The revision that has the new rules", body = Answer))
 )]
-pub(super) async fn change(mounted: Mounted, request: WriteRequest) -> Result<Json<Answer>, Problem> {
+pub(super) async fn change(mounted: MountedPipeline, request: WriteRequest) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
     let caller = Requester::current()?;
     // The response has the whole document.
-    caller.require(Right::Topic(AclOperation::Read, RULES)).await?;
+    caller.require(Permission::Topic(AclOperation::Read, RULES)).await?;
     let body: Request = request.json()?;
     if body.base.is_none() && !body.merge {
         return Err(Problem::invalid("the body needs base, so that the change cannot undo another one")
@@ -272,9 +275,9 @@ pub(super) struct Tried {
     request_body = Request,
     responses((status = 200, description = "The number of events by effect, with examples", body = Tried))
 )]
-pub(super) async fn try_out(mounted: Mounted, request: WriteRequest) -> Result<Json<Tried>, Problem> {
+pub(super) async fn try_out(mounted: MountedPipeline, request: WriteRequest) -> Result<Json<Tried>, Problem> {
     let ingest: &Ingest = pipeline(&mounted)?;
-    Requester::current()?.require(Right::Topic(AclOperation::Read, EVENTS)).await?;
+    Requester::current()?.require(Permission::Topic(AclOperation::Read, EVENTS)).await?;
     let body: Request = request.json()?;
     let draft = body.draft().await?;
     let history = ingest.cluster_rules.history().await?;
@@ -285,7 +288,7 @@ pub(super) async fn try_out(mounted: Mounted, request: WriteRequest) -> Result<J
     let current = ingest.cluster_rules.newest_of(&history);
     let new = run_schema_work(async { draft.apply(&current) }).await.map_err(RulesError::Invalid)?;
     let busy = |_| RulesError::Unavailable("the gateway is busy with other dry runs".into());
-    let _turn = tokio::time::timeout(TURN_TIMEOUT, DRY_RUNS.acquire()).await.map_err(busy)?;
+    let _permit = tokio::time::timeout(PERMIT_TIMEOUT, DRY_RUNS.acquire()).await.map_err(busy)?;
     Ok(Json(Tried { base: newest, report: dry_run::run(&ingest.client, current, new).await? }))
 }
 

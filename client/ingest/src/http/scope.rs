@@ -1,8 +1,8 @@
 //! The tenant whose events a request is about. Every route about events calls [`scope`].
 //!
-//! A right on the topic [`EVENTS`] makes its holder an operator, who may choose any tenant. A right on the name
-//! [`OWN_EVENTS`] covers the caller's own tenant only. No such topic is needed, so this right opens nothing over Kafka,
-//! the SDK or the routes of topics.
+//! A permission on the topic [`EVENTS`] makes its holder an operator, who may choose any tenant. A permission on the
+//! name [`OWN_EVENTS`] covers the caller's own tenant only. No such topic is needed, so this permission opens nothing
+//! over Kafka, the SDK or the routes of topics.
 
 use super::redact;
 use crate::pipeline::Ingest;
@@ -12,22 +12,22 @@ use axum::http::{HeaderMap, StatusCode};
 use std::sync::Arc;
 use strandline_client::AclOperation;
 use strandline_gateway::AppState;
-use strandline_gateway::extension::{Requester, Right};
+use strandline_gateway::extension::{Permission, Requester};
 use strandline_gateway::http::problem::Problem;
 
 /// The events that a request may touch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scope {
     pub(crate) tenant: Tenant,
-    /// Whether the caller has the right for all tenants. Others must not learn offsets, lag or totals of the shared
-    /// topics, from which they could count the events of other tenants.
+    /// Whether the caller has the permission for all tenants. Others must not learn offsets, lag or totals of the
+    /// shared topics, from which they could count the events of other tenants.
     pub(crate) is_operator: bool,
 }
 
 impl Scope {
     /// Whether the caller may also read these events.
     pub(super) async fn may_read(&self) -> Result<bool, Problem> {
-        Requester::current()?.has(right(AclOperation::Read, self.is_operator)).await
+        Requester::current()?.has(permission(AclOperation::Read, self.is_operator)).await
     }
 }
 
@@ -35,17 +35,17 @@ impl Scope {
 /// It must be called in the task of the request.
 ///
 /// # Errors
-/// 403 if the caller has neither right, belongs to no tenant, or requests another tenant than its own.
+/// 403 if the caller has neither permission, belongs to no tenant, or requests another tenant than its own.
 pub(crate) async fn scope(
     ingest: &Ingest,
     operation: AclOperation,
     requested: Option<&str>,
 ) -> Result<Scope, Problem> {
     let caller = Requester::current()?;
-    // The right of tenants is tried without the audit log, so that only requests that are refused appear as such.
+    // The permission of tenants is tried without the audit log, so that only requests that are refused appear as such.
     let is_operator =
-        caller.has(right(operation, true)).await? || !caller.has(right(operation, false)).await?;
-    caller.require(right(operation, is_operator)).await?;
+        caller.has(permission(operation, true)).await? || !caller.has(permission(operation, false)).await?;
+    caller.require(permission(operation, is_operator)).await?;
     if !is_operator {
         redact::note_tenant();
     }
@@ -60,8 +60,8 @@ pub(crate) async fn scope(
     Ok(Scope { tenant, is_operator })
 }
 
-/// Completes when the caller may no longer read in `scope`: it has logged out, lost its right, or the rules give it
-/// another tenant. A response that does not end must stop then. `headers` are those of the request.
+/// Completes when the caller may no longer read in `scope`: it has logged out, lost its permission, or the rules give
+/// it another tenant. A response that does not end must stop then. `headers` are those of the request.
 ///
 /// # Errors
 /// If it is not called in the task of the request.
@@ -74,7 +74,7 @@ pub(crate) fn until_out_of_scope(
     let caller = Requester::current()?;
     let user = caller.user().map(str::to_owned);
     let mut rules = ingest.watch_rules();
-    let refused = caller.until_refused(app, headers, right(AclOperation::Read, scope.is_operator));
+    let refused = caller.until_refused(app, headers, permission(AclOperation::Read, scope.is_operator));
     Ok(async move {
         let moved = async {
             let own = Ok(scope.tenant);
@@ -87,8 +87,8 @@ pub(crate) fn until_out_of_scope(
     })
 }
 
-fn right(operation: AclOperation, is_operator: bool) -> Right {
-    Right::Topic(operation, if is_operator { EVENTS } else { OWN_EVENTS })
+fn permission(operation: AclOperation, is_operator: bool) -> Permission {
+    Permission::Topic(operation, if is_operator { EVENTS } else { OWN_EVENTS })
 }
 
 fn tenant_of(

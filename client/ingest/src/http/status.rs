@@ -2,7 +2,7 @@
 
 use super::parameters::Parameters;
 use super::scope::scope;
-use super::{Mounted, pipeline};
+use super::{MountedPipeline, pipeline};
 use crate::cluster_rules::RulesState;
 use crate::normalise::RulesVersion;
 use crate::pipeline::{Stage, outdated};
@@ -14,7 +14,7 @@ use axum::http::Uri;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use strandline_client::AclOperation;
-use strandline_gateway::extension::{Requester, Right};
+use strandline_gateway::extension::{Permission, Requester};
 use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
@@ -142,11 +142,11 @@ struct Partition {
     params(("tenant" = Option<String>, Query, description = "The tenant to count; by default the caller's own, or for operators all")),
     responses((status = 200, description = "Health, nodes, partitions, counts and lag", body = Answer))
 )]
-pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<Answer>, Problem> {
+pub(super) async fn get(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
     let requested = Parameters::ignoring_others(&uri, "tenant")?.text("tenant")?;
     // An operator who names a tenant needs no rules, and so can see why they are unavailable.
-    let is_operator = Requester::current()?.has(Right::Topic(AclOperation::Read, EVENTS)).await?;
+    let is_operator = Requester::current()?.has(Permission::Topic(AclOperation::Read, EVENTS)).await?;
     let default = Tenant::default();
     let named = requested.as_deref().or(is_operator.then(|| default.as_str()));
     let scope = scope(ingest, AclOperation::Read, named).await?;

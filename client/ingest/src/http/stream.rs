@@ -1,13 +1,13 @@
 //! `GET /api/events/stream`: processed events as server-sent events (HTML Living Standard, 9.2).
 //!
-//! Each stream has a task of its own, so that it notices lost rights and the end of the gateway also while its reader
-//! takes nothing.
+//! Each stream has a task of its own, so that it notices lost permissions and the end of the gateway also while its
+//! reader takes nothing.
 
 use super::events::EventDocument;
 use super::parameters::Parameters;
 use super::scope::{Scope, scope, until_out_of_scope};
-use super::{Mounted, complete_store, pipeline, unavailable};
-use crate::stream::{Filter, Follower, MAX_STREAMS, MAX_STREAMS_OF_TENANT, Message, Unstarted};
+use super::{MountedPipeline, complete_store, pipeline, unavailable};
+use crate::stream::{Filter, Follower, MAX_STREAMS, MAX_STREAMS_OF_TENANT, Message, StartError};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -63,7 +63,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 )]
 pub(super) async fn follow(
     State(app): State<AppState>,
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     headers: HeaderMap,
     _: ReadRequest,
@@ -176,14 +176,14 @@ fn too_many() -> Problem {
         .retry_after(Duration::from_secs(1))
 }
 
-impl From<Unstarted> for Problem {
-    fn from(error: Unstarted) -> Problem {
+impl From<StartError> for Problem {
+    fn from(error: StartError) -> Problem {
         match error {
-            Unstarted::InvalidId => Problem::invalid(
+            StartError::InvalidId => Problem::invalid(
                 "the position is not the id of a message of this stream",
             )
             .hint("send the whole id as Last-Event-ID or as from; from=start begins with the oldest event"),
-            Unstarted::Unavailable(why) => unavailable(format!("the stream cannot begin: {why}")),
+            StartError::Unavailable(why) => unavailable(format!("the stream cannot begin: {why}")),
         }
     }
 }

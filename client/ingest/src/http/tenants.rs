@@ -3,7 +3,7 @@
 use super::parameters::Parameters;
 use super::scope::scope;
 use super::status::Counts;
-use super::{Mounted, complete_store, of_store, pipeline};
+use super::{MountedPipeline, complete_store, of_store, pipeline};
 use crate::tenant::{Period, Refusal, Tenant, arrivals};
 use axum::Json;
 use axum::http::{StatusCode, Uri};
@@ -71,7 +71,11 @@ struct Usage {
     ),
     responses((status = 200, description = "Tenants", body = Answer))
 )]
-pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<Answer>, Problem> {
+pub(super) async fn list(
+    mounted: MountedPipeline,
+    uri: Uri,
+    _: ReadRequest,
+) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
     let parameters = Parameters::parse(&uri, &["after", "limit"])?;
     let after =
@@ -81,12 +85,12 @@ pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<J
     let own = scope(ingest, AclOperation::Read, None).await?.tenant;
     let in_force = ingest.in_force().await?;
     let rules = &in_force.document.tenants;
-    let now_ms = ingest.client.now_ms();
+    let wall_ms = ingest.client.now_ms();
     let (totals, minute, day) = match complete_store(ingest, None).await? {
         Some(store) => tokio::try_join!(
             store.tenant_totals(None),
-            arrivals(&*store, Period::Minute.around(now_ms)),
-            arrivals(&*store, Period::Day.around(now_ms)),
+            arrivals(&*store, Period::Minute.around(wall_ms)),
+            arrivals(&*store, Period::Day.around(wall_ms)),
         )
         .map_err(of_store)?,
         None => Default::default(),

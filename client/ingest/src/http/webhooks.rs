@@ -5,7 +5,7 @@
 
 use super::parameters::Parameters;
 use super::scope::scope;
-use super::{Mounted, complete_pipeline};
+use super::{MountedPipeline, complete_pipeline};
 use crate::pipeline::Ingest;
 use crate::tenant::Tenant;
 use crate::webhooks::{
@@ -79,9 +79,9 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Checks the caller's right, and reads the outbox to its end.
+    /// Checks the caller's permission, and reads the outbox to its end.
     async fn open(
-        mounted: &'a Mounted,
+        mounted: &'a MountedPipeline,
         operation: AclOperation,
         uri: &Uri,
         known: &[&str],
@@ -184,7 +184,7 @@ fn partly_written(error: strandline_client::Error) -> Problem {
     responses((status = 200, description = "The webhooks", body = ListAnswer))
 )]
 pub(super) async fn list(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     uri: Uri,
     _request: ReadRequest,
 ) -> Result<Json<ListAnswer>, Problem> {
@@ -209,7 +209,7 @@ pub(super) async fn list(
     responses((status = 200, description = "Messages without their bodies", body = MessagesAnswer))
 )]
 pub(super) async fn messages(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(name): PathParams<String>,
     uri: Uri,
     _request: ReadRequest,
@@ -240,7 +240,7 @@ pub(super) async fn messages(
     responses((status = 200, description = "The message", body = MessageDocument))
 )]
 pub(super) async fn message(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams((name, id)): PathParams<(String, String)>,
     uri: Uri,
     _request: ReadRequest,
@@ -267,7 +267,7 @@ pub(super) async fn message(
     responses((status = 200, description = "The messages are pending", body = CountAnswer))
 )]
 pub(super) async fn retry(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(name): PathParams<String>,
     uri: Uri,
     _request: WriteRequest,
@@ -295,7 +295,7 @@ pub(super) async fn retry(
     responses((status = 200, description = "The messages were removed", body = CountAnswer))
 )]
 pub(super) async fn discard(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(name): PathParams<String>,
     uri: Uri,
     request: WriteRequest,
@@ -323,7 +323,7 @@ pub(super) async fn discard(
     responses((status = 200, description = "The webhook is not stopped", body = ResumeAnswer))
 )]
 pub(super) async fn resume(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(name): PathParams<String>,
     uri: Uri,
     _request: WriteRequest,
@@ -342,7 +342,7 @@ pub(super) async fn resume(
     responses((status = 202, description = "The message is pending", body = TestAnswer))
 )]
 pub(super) async fn send_test(
-    mounted: Mounted,
+    mounted: MountedPipeline,
     PathParams(name): PathParams<String>,
     uri: Uri,
     _request: WriteRequest,

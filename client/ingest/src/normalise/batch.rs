@@ -8,7 +8,7 @@
 
 use super::fields::{Fields, is_alike};
 use super::nested::DATA_FIELDS;
-use super::{Amount, Normalised, Reason, Rejection, Rules, RulesVersion, excerpt};
+use super::{Amount, NormalisedEvent, Reason, Rejection, Rules, RulesVersion, excerpt};
 use serde_json::value::RawValue;
 use std::fmt;
 
@@ -37,7 +37,7 @@ impl Rules {
     ///
     /// # Errors
     /// If it has a list of events, and no id, client, metric, amount or time of its own.
-    pub fn unless_batch(&self, text: &str, found: Normalised) -> Result<Normalised, Rejection> {
+    pub fn unless_batch(&self, text: &str, found: NormalisedEvent) -> Result<NormalisedEvent, Rejection> {
         let is_event =
             found.has_time || found.own_id.is_some() || self.has_client(&found) || self.has_metric(&found);
         if is_event || self.version() == RulesVersion::V1 {
@@ -53,8 +53,8 @@ impl Rules {
     }
 
     /// Tells the total of an order from the number of results that a wrapper has under the same name.
-    fn has_own_amount(&self, text: &str, outer: &Normalised, list: &Batch<'_>) -> bool {
-        let items: Vec<Normalised> =
+    fn has_own_amount(&self, text: &str, outer: &NormalisedEvent, list: &Batch<'_>) -> bool {
+        let items: Vec<NormalisedEvent> =
             list.items.iter().filter_map(|item| self.identify(item.get(), 0).ok()).collect();
         let has_whole_events = items.iter().any(|item| self.is_whole(item));
         let Some(field) = self.chosen_fields(text).ok().and_then(|chosen| chosen.amount) else {
@@ -70,14 +70,14 @@ impl Rules {
     }
 
     /// Finds a list of events that `outer` hides. The items of an order with its own amount are no such list.
-    pub(super) fn batch<'a>(&self, text: &'a str, outer: &Normalised) -> Option<Batch<'a>> {
+    pub(super) fn batch<'a>(&self, text: &'a str, outer: &NormalisedEvent) -> Option<Batch<'a>> {
         if outer.is_log_line || !text.contains('[') {
             return None;
         }
         self.find_batch(text, outer, MAX_DEPTH)
     }
 
-    fn find_batch<'a>(&self, text: &'a str, outer: &Normalised, depth: usize) -> Option<Batch<'a>> {
+    fn find_batch<'a>(&self, text: &'a str, outer: &NormalisedEvent, depth: usize) -> Option<Batch<'a>> {
         let below = depth.checked_sub(1)?;
         Fields::parse(text).ok()?.iter().find_map(|(name, text)| {
             if text.starts_with('{') {
@@ -106,16 +106,16 @@ impl Rules {
     }
 
     /// Whether an item has enough parts to be an event by itself.
-    fn is_whole(&self, item: &Normalised) -> bool {
+    fn is_whole(&self, item: &NormalisedEvent) -> bool {
         let parts = [item.has_time, self.has_client(item), item.has_amount || self.has_metric(item)];
         parts.into_iter().filter(|has| *has).count() >= 2
     }
 
-    fn has_client(&self, found: &Normalised) -> bool {
+    fn has_client(&self, found: &NormalisedEvent) -> bool {
         self.config.default_client.as_ref() != Some(&found.event.client)
     }
 
-    fn has_metric(&self, found: &Normalised) -> bool {
+    fn has_metric(&self, found: &NormalisedEvent) -> bool {
         self.config.default_metric.as_ref() != Some(&found.event.metric)
     }
 }

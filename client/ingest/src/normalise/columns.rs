@@ -14,7 +14,7 @@
 use super::date_order::{DateOrder, Dates};
 use super::event_time::time_of_day;
 use super::fields::is_alike;
-use super::unread::{Rivalry, alternatives};
+use super::unread::{AmountAmbiguity, alternatives};
 use super::{Rules, RulesVersion, excerpt};
 use std::io::BufRead;
 use strandline_input::{Decimals, Rows, trimmed};
@@ -62,7 +62,7 @@ pub struct Columns<'r, R> {
     /// Whether it has no column for the time, and the sender has not said so.
     lacks_time: bool,
     /// Columns whose numbers may be meant as the amount, each with whether it has had a number.
-    rival_amounts: Vec<(usize, bool)>,
+    competing_amounts: Vec<(usize, bool)>,
     dates: Dates,
 }
 
@@ -89,7 +89,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
         });
         let others = || (0..members.len()).filter(|at| rules.is_unknown(&members[*at]));
         let amount = parts[AMOUNT].columns.first().copied();
-        let mut rival_amounts = Vec::new();
+        let mut competing_amounts = Vec::new();
         match amount {
             _ if choice.names[AMOUNT].is_some() => {}
             None if rules.defaults_to_zero() => parts[AMOUNT].suspects = others().collect(),
@@ -97,9 +97,9 @@ impl<'r, R: BufRead> Columns<'r, R> {
             Some(chosen) => {
                 let Part { columns, suspects, .. } = &mut parts[AMOUNT];
                 for at in columns.iter().copied().chain(others()) {
-                    match rules.rivalry(&members[chosen], &members[at]) {
-                        Some(Rivalry::Likely) => suspects.push(at),
-                        Some(Rivalry::Possible) => rival_amounts.push((at, false)),
+                    match rules.amount_ambiguity(&members[chosen], &members[at]) {
+                        Some(AmountAmbiguity::Likely) => suspects.push(at),
+                        Some(AmountAmbiguity::Possible) => competing_amounts.push((at, false)),
                         None => {}
                     }
                 }
@@ -123,7 +123,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
             clock,
             is_joined: false,
             lacks_time,
-            rival_amounts,
+            competing_amounts,
             dates: Dates::default(),
         })
     }
@@ -146,7 +146,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
     /// The error in the row, with its line number.
     pub fn next_event(&mut self) -> Result<Option<String>, String> {
         let Some(event) = self.rows.next_event()? else { return Ok(None) };
-        for (at, has_number) in self.rival_amounts.iter_mut().filter(|(_, has_number)| !has_number) {
+        for (at, has_number) in self.competing_amounts.iter_mut().filter(|(_, has_number)| !has_number) {
             *has_number = self.rules.looks_like_amount(&self.names[*at], trimmed(self.rows.cell(*at)));
         }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
@@ -259,8 +259,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
         let total =
             "the amount of the last row is the sum of all others, and counts too; remove it if it is a total";
         let undated = "no column is read as the time, so rows without an id count again with each upload";
-        let rivals = self.rival_amounts.iter().filter(|(_, has_number)| *has_number);
-        let other = alternatives(rivals.map(|(at, _)| self.names[*at].as_str())).map(|others| {
+        let competing = self.competing_amounts.iter().filter(|(_, has_number)| *has_number);
+        let other = alternatives(competing.map(|(at, _)| self.names[*at].as_str())).map(|others| {
             let chosen = &self.names[self.parts[AMOUNT].columns[0]];
             format!(
                 "the amount is read from {chosen:?}, not from {others}; if that is wrong, {}",
@@ -298,7 +298,7 @@ fn candidates(names: &[String], rules: &Rules, part: usize) -> Vec<usize> {
     ranked.into_iter().map(|(.., at)| at).collect()
 }
 
-/// The names that the columns have in the events: the rules find a chosen column, and none of its rivals.
+/// The names that the columns have in the events: the rules find a chosen column, and none that competes with it.
 fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec<String>, String> {
     let mut members = names.to_vec();
     let mut taken = Vec::new();
@@ -314,13 +314,13 @@ fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec
             Some(at) if taken.contains(&at) => return Err(format!("the column {wanted:?} is named twice")),
             _ => taken.extend(chosen),
         }
-        let rivals = candidates(&members, rules, part);
+        let competing = candidates(&members, rules, part);
         // The time of day still completes a chosen date.
         let stays = |at: usize| part == TIME && chosen.is_some() && is_alike(&names[at], "time");
-        for at in rivals.iter().copied().filter(|at| Some(*at) != chosen && !stays(*at)) {
+        for at in competing.iter().copied().filter(|at| Some(*at) != chosen && !stays(*at)) {
             members[at] += " (unused)";
         }
-        if let Some(at) = chosen.filter(|at| rivals.first() != Some(at)) {
+        if let Some(at) = chosen.filter(|at| competing.first() != Some(at)) {
             members[at] = PARTS[part].1.to_owned();
         }
     }

@@ -35,7 +35,7 @@ pub struct Event {
 
 /// An event with everything that determines its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Normalised {
+pub struct NormalisedEvent {
     /// The owner of the event.
     pub tenant: Tenant,
     /// The event.
@@ -54,7 +54,7 @@ pub struct Normalised {
     pub is_log_line: bool,
 }
 
-impl Normalised {
+impl NormalisedEvent {
     /// Assigns `name` as id to an event that has neither its own time nor its own id.
     pub fn or_named(mut self, name: impl FnOnce() -> String) -> Self {
         if !self.has_time && self.own_id.is_none() {

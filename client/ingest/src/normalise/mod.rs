@@ -31,7 +31,7 @@ mod version;
 
 pub use columns::{ColumnChoice, Columns};
 pub use date_order::DateOrder;
-pub use event::{Event, EventId, Normalised};
+pub use event::{Event, EventId, NormalisedEvent};
 pub(crate) use name::composed;
 pub use owner::Sender;
 pub use review::Review;

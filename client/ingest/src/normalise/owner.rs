@@ -1,7 +1,7 @@
 //! The tenant of an event: that of its sender, or the one that a field names.
 
 use super::fields::Value;
-use super::{Normalised, Reason, Rejection, Rules, RulesVersion, excerpt, path};
+use super::{NormalisedEvent, Reason, Rejection, Rules, RulesVersion, excerpt, path};
 use crate::tenant::Tenant;
 
 /// The tenant of whoever sends an event.
@@ -26,8 +26,8 @@ impl Rules {
         &self,
         text: &str,
         sender: &Sender,
-        found: Result<Normalised, Rejection>,
-    ) -> (Tenant, Result<Normalised, Rejection>) {
+        found: Result<NormalisedEvent, Rejection>,
+    ) -> (Tenant, Result<NormalisedEvent, Rejection>) {
         let named =
             self.tenant_field.as_deref().map_or(Ok(None), |field| named_in(text, field, self.version()));
         let detail = match named {
@@ -36,7 +36,7 @@ impl Rules {
             }
             Ok(named) => {
                 let tenant = named.unwrap_or_else(|| sender.tenant.clone());
-                return (tenant.clone(), found.map(|found| Normalised { tenant, ..found }));
+                return (tenant.clone(), found.map(|found| NormalisedEvent { tenant, ..found }));
             }
             Err(why) => why,
         };

@@ -4,7 +4,7 @@
 use super::fields::Scalar;
 use super::time_parts::may_name_zone;
 use super::unread::blank;
-use super::{Amount, Event, Normalised, Rules, RulesVersion};
+use super::{Amount, Event, NormalisedEvent, Rules, RulesVersion};
 use crate::pipeline::outdated;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,12 +18,12 @@ const REMEMBERED: usize = 500_000;
 
 /// A kind of hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Doubt {
+enum HintKind {
     Version,
     Batch,
     BlankAmount,
     UnreadAmount,
-    RivalAmount,
+    CompetingAmount,
     DecimalSign,
     BlankTime,
     UnreadTime,
@@ -31,20 +31,20 @@ enum Doubt {
     Clock,
 }
 
-impl Doubt {
+impl HintKind {
     /// Whether [`Columns`](super::Columns) settles it for a table, whose header and parameters say more than its rows.
     fn is_settled_by_table(self) -> bool {
-        !matches!(self, Doubt::Version | Doubt::Zone | Doubt::Clock)
+        !matches!(self, HintKind::Version | HintKind::Zone | HintKind::Clock)
     }
 }
 
-/// The doubts about the events of one request or file.
+/// The hints about the events of one request or file.
 #[derive(Debug)]
 pub struct Review<'r> {
     rules: &'r Rules,
     latest: &'r Rules,
-    /// The hint about the first event with each doubt.
-    hints: BTreeMap<Doubt, String>,
+    /// The first hint of each kind.
+    hints: BTreeMap<HintKind, String>,
     /// Whether an amount such as `"12.50"` has shown how `"1.200"` is meant.
     has_decimal_point: bool,
     /// Number of examined events by shape.
@@ -73,7 +73,7 @@ impl<'r> Review<'r> {
     }
 
     /// Adds the event that hints call by this `number`. `found` is `None` if it is rejected.
-    pub fn add(&mut self, number: u64, text: &str, found: Option<&Normalised>) {
+    pub fn add(&mut self, number: u64, text: &str, found: Option<&NormalisedEvent>) {
         if let Some(found) = found {
             self.compare(text, found);
         }
@@ -85,7 +85,7 @@ impl<'r> Review<'r> {
             return;
         }
         *examined += 1;
-        self.note(Doubt::Version, number, self.by_latest(text, found));
+        self.note(HintKind::Version, number, self.by_latest(text, found));
         if let Some(found) = found {
             self.examine(number, text, found);
         }
@@ -94,9 +94,9 @@ impl<'r> Review<'r> {
     /// The hints about the events so far.
     pub fn hints(&self, is_table: bool) -> Vec<String> {
         let mut hints = Vec::new();
-        for (doubt, hint) in &self.hints {
-            let is_settled = (is_table && doubt.is_settled_by_table())
-                || (*doubt == Doubt::DecimalSign && self.has_decimal_point);
+        for (kind, hint) in &self.hints {
+            let is_settled = (is_table && kind.is_settled_by_table())
+                || (*kind == HintKind::DecimalSign && self.has_decimal_point);
             if !is_settled {
                 hints.push(hint.clone());
             }
@@ -117,40 +117,44 @@ impl<'r> Review<'r> {
         hints
     }
 
-    fn note(&mut self, doubt: Doubt, number: u64, hint: Option<String>) {
+    fn note(&mut self, kind: HintKind, number: u64, hint: Option<String>) {
         if let Some(hint) = hint {
-            self.hints.entry(doubt).or_insert_with(|| format!("event {number} {hint}"));
+            self.hints.entry(kind).or_insert_with(|| format!("event {number} {hint}"));
         }
     }
 
-    fn examine(&mut self, number: u64, text: &str, found: &Normalised) {
+    fn examine(&mut self, number: u64, text: &str, found: &NormalisedEvent) {
         let rules = self.rules;
         let Ok(chosen) = rules.chosen_fields(text) else { return };
         let fields = Scalar::all_in(text);
         if let Some(list) = rules.batch(text, found) {
             let hint =
                 format!("counts as one event although {list}; if those are events, send the list alone");
-            self.note(Doubt::Batch, number, Some(hint));
+            self.note(HintKind::Batch, number, Some(hint));
         }
         if !found.is_log_line {
             self.examine_amount(number, &fields, chosen.amount.as_ref());
         }
-        self.note(Doubt::BlankTime, number, blank(&fields, &rules.names.time_fields, chosen.time.as_ref()));
+        self.note(
+            HintKind::BlankTime,
+            number,
+            blank(&fields, &rules.names.time_fields, chosen.time.as_ref()),
+        );
         if found.has_time {
-            self.note(Doubt::Zone, number, rules.unread_zone(&fields, &chosen, found.event.time_ms));
-            self.note(Doubt::Clock, number, rules.unread_clock(&fields, &chosen, found.event.time_ms));
+            self.note(HintKind::Zone, number, rules.unread_zone(&fields, &chosen, found.event.time_ms));
+            self.note(HintKind::Clock, number, rules.unread_clock(&fields, &chosen, found.event.time_ms));
         } else {
-            self.note(Doubt::UnreadTime, number, rules.unread_times(&fields));
+            self.note(HintKind::UnreadTime, number, rules.unread_times(&fields));
         }
     }
 
     fn examine_amount(&mut self, number: u64, fields: &[Scalar], chosen: Option<&Scalar>) {
-        self.note(Doubt::BlankAmount, number, blank(fields, &self.rules.config.amount_fields, chosen));
+        self.note(HintKind::BlankAmount, number, blank(fields, &self.rules.config.amount_fields, chosen));
         let Some(amount) = chosen else {
-            self.note(Doubt::UnreadAmount, number, self.rules.unread_amounts(fields));
+            self.note(HintKind::UnreadAmount, number, self.rules.unread_amounts(fields));
             return;
         };
-        self.note(Doubt::RivalAmount, number, self.rules.rival_amounts(fields, amount));
+        self.note(HintKind::CompetingAmount, number, self.rules.competing_amounts(fields, amount));
         if !amount.is_text || self.rules.has_decimal_comma() {
             return;
         }
@@ -162,11 +166,11 @@ impl<'r> Review<'r> {
                 amount.text
             )
         });
-        self.note(Doubt::DecimalSign, number, hint);
+        self.note(HintKind::DecimalSign, number, hint);
     }
 
     /// Says that the latest version of the rules would read an event in another way.
-    fn by_latest(&self, text: &str, found: Option<&Normalised>) -> Option<String> {
+    fn by_latest(&self, text: &str, found: Option<&NormalisedEvent>) -> Option<String> {
         if self.rules.version() == RulesVersion::LATEST {
             return None;
         }
@@ -184,7 +188,7 @@ impl<'r> Review<'r> {
     }
 
     /// Counts the event if an earlier one has its identity.
-    fn compare(&mut self, text: &str, found: &Normalised) {
+    fn compare(&mut self, text: &str, found: &NormalisedEvent) {
         let is_always_new = found.is_log_line || (!found.has_time && found.own_id.is_none());
         if is_always_new {
             return;
@@ -210,11 +214,11 @@ fn digest(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A digest of the features on which doubts depend: the names of the fields, which of them are blank or 0, the decimal
+/// A digest of the features on which hints depend: the names of the fields, which of them are blank or 0, the decimal
 /// places of strings, and zones. Examining every event would double the cost of reading it.
 ///
 /// The text is only split at its quotes. An escaped quote gives an event another shape, which does no harm.
-fn shape(text: &str, found: Option<&Normalised>) -> u64 {
+fn shape(text: &str, found: Option<&NormalisedEvent>) -> u64 {
     let mut hasher = DefaultHasher::new();
     found.map(|found| (found.has_amount, found.has_time)).hash(&mut hasher);
     let mut pieces = text.as_bytes().split(|byte| *byte == b'"').skip(1);

@@ -6,7 +6,7 @@
 //! punctuation; before version 3, only if no name matches exactly. `null` and blank text count as missing. If the
 //! selected field has an invalid value, the event is rejected; the next name is not tried.
 
-use super::event::{Event, Normalised};
+use super::event::{Event, NormalisedEvent};
 use super::event_time::{SMALL_MS, TimeRules, time_of_day};
 use super::fields::{Fields, Scalar, Value, is_alike};
 use super::name;
@@ -166,7 +166,7 @@ impl Rules {
     ///
     /// # Errors
     /// Why the event was rejected, for its sender.
-    pub fn identify(&self, text: &str, arrival_ms: i64) -> Result<Normalised, Rejection> {
+    pub fn identify(&self, text: &str, arrival_ms: i64) -> Result<NormalisedEvent, Rejection> {
         self.identify_delivered(text, arrival_ms, None)
     }
 
@@ -180,7 +180,7 @@ impl Rules {
         text: &str,
         arrival_ms: i64,
         delivery: Option<String>,
-    ) -> Result<Normalised, Rejection> {
+    ) -> Result<NormalisedEvent, Rejection> {
         if text.len() > self.config.max_event_bytes {
             return Err(Rejection::new(
                 Reason::TooLarge,
@@ -248,7 +248,7 @@ impl Rules {
         event: &Reader<'_, '_>,
         arrival_ms: i64,
         delivery: Option<String>,
-    ) -> Result<Normalised, Rejection> {
+    ) -> Result<NormalisedEvent, Rejection> {
         let is_first = self.version == RulesVersion::V1;
         let client = event.client()?;
         // From here on, rejections have the name of the client, so that it can find them.
@@ -285,7 +285,7 @@ impl Rules {
             None => event.default_amount().map_err(of_client)?,
         };
         let event = Event { client, metric, amount, time_ms: time_ms.unwrap_or(arrival_ms) };
-        Ok(Normalised {
+        Ok(NormalisedEvent {
             tenant: Default::default(),
             event,
             own_id,
@@ -312,7 +312,7 @@ pub(super) struct ChosenFields {
 }
 
 /// A field with its name, if there is one.
-type Picked<'r, 'a> = Option<(&'r str, Value<'a>)>;
+type NamedField<'r, 'a> = Option<(&'r str, Value<'a>)>;
 
 fn says_something(value: &Value<'_>) -> bool {
     match value {
@@ -346,7 +346,7 @@ impl<'r, 'a> Reader<'r, 'a> {
         &self,
         names: &'r [String],
         fits: &dyn Fn(&str, &Value<'a>) -> bool,
-    ) -> Result<Picked<'r, 'a>, Rejection> {
+    ) -> Result<NamedField<'r, 'a>, Rejection> {
         let is_usable = |(name, value): &(&str, Value<'a>)| says_something(value) && fits(name, value);
         let exact = |fields: &Fields<'a>, name: &'r String| {
             Some((name.as_str(), fields.value(name)?)).filter(is_usable)
@@ -386,7 +386,7 @@ impl<'r, 'a> Reader<'r, 'a> {
     }
 
     /// Finds the first of these nested fields that has a value.
-    fn at_path(&self, paths: &[&'r str]) -> Result<Picked<'r, 'a>, Rejection> {
+    fn at_path(&self, paths: &[&'r str]) -> Result<NamedField<'r, 'a>, Rejection> {
         let version = self.rules.version;
         for name in paths.iter().filter(|_| version >= RulesVersion::V3) {
             for fields in self.layers {
@@ -401,7 +401,7 @@ impl<'r, 'a> Reader<'r, 'a> {
     }
 
     /// Finds the field with a name. In a message, an object such as `source` describes a place in a program or network.
-    fn pick_name(&self, names: &'r [String]) -> Result<Picked<'r, 'a>, Rejection> {
+    fn pick_name(&self, names: &'r [String]) -> Result<NamedField<'r, 'a>, Rejection> {
         self.pick_if(names, &|_, value| {
             !(matches!(value, Value::Other(_)) && self.rules.version >= RulesVersion::V3 && self.is_message())
         })
@@ -450,7 +450,7 @@ impl<'r, 'a> Reader<'r, 'a> {
         }
     }
 
-    fn pick_amount(&self) -> Result<Picked<'r, 'a>, Rejection> {
+    fn pick_amount(&self) -> Result<NamedField<'r, 'a>, Rejection> {
         Ok(self.pick(&self.rules.config.amount_fields)?.or_else(|| self.at_path(&AMOUNT_PATHS).ok()?))
     }
 
@@ -539,7 +539,7 @@ impl<'r, 'a> Reader<'r, 'a> {
     }
 
     /// Finds the field with the time, and the milliseconds since midnight if another field has them.
-    fn pick_time(&self) -> Result<(Picked<'r, 'a>, Option<i64>), Rejection> {
+    fn pick_time(&self) -> Result<(NamedField<'r, 'a>, Option<i64>), Rejection> {
         let names = &self.rules.names.time_fields;
         let joins = self.rules.version >= RulesVersion::V3;
         let clock = names.iter().find(|name| joins && is_alike(name, "time")).map(std::slice::from_ref);

@@ -51,9 +51,9 @@ fn is_amount(text: &str) -> bool {
             || number.parse::<f64>().is_ok())
 }
 
-/// The chance that a number in another field than the chosen one is meant as the amount.
+/// The likelihood that a number in another field than the chosen one is meant as the amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rivalry {
+pub(super) enum AmountAmbiguity {
     /// As `Total (EUR)` beside `Quantity`. A table is refused, because its sender can name the column.
     Likely,
     /// As `Weight` beside `Quantity`.
@@ -67,7 +67,7 @@ impl Rules {
     }
 
     /// Compares the name of a field with that from which the amount is read.
-    pub(super) fn rivalry(&self, chosen: &str, other: &str) -> Option<Rivalry> {
+    pub(super) fn amount_ambiguity(&self, chosen: &str, other: &str) -> Option<AmountAmbiguity> {
         if self.config.amount_fields.first().is_some_and(|preferred| is_alike(preferred, chosen)) {
             return None;
         }
@@ -80,7 +80,7 @@ impl Rules {
         };
         let is_unknown = self.is_unknown(other);
         if is_unknown && has_word(other, stronger) {
-            return Some(Rivalry::Likely);
+            return Some(AmountAmbiguity::Likely);
         }
         // The chosen name may be a path.
         let is_chosen =
@@ -89,7 +89,7 @@ impl Rules {
         let is_possible = is_count
             || has_word(other, &["amount"])
             || (!stronger.is_empty() && has_word(other, &["total", "revenue"]));
-        (is_candidate && is_possible).then_some(Rivalry::Possible)
+        (is_candidate && is_possible).then_some(AmountAmbiguity::Possible)
     }
 
     /// Whether a field has a number other than 0, and no date such as `15.01.2024`.
@@ -126,15 +126,15 @@ impl Rules {
     }
 
     /// Lists the fields that may be meant as the amount in place of the `chosen` one.
-    pub(super) fn rival_amounts(&self, fields: &[Scalar], chosen: &Scalar) -> Option<String> {
-        let rivals = fields.iter().filter(|Scalar { name, text, .. }| {
-            self.rivalry(&chosen.name, name).is_some() && self.looks_like_amount(name, text)
+    pub(super) fn competing_amounts(&self, fields: &[Scalar], chosen: &Scalar) -> Option<String> {
+        let competing = fields.iter().filter(|Scalar { name, text, .. }| {
+            self.amount_ambiguity(&chosen.name, name).is_some() && self.looks_like_amount(name, text)
         });
         Some(format!(
             "has its amount read from {:?}, not from {}; if that is wrong, put the right field first in \
              rules.amount_fields",
             chosen.path,
-            ranked(rivals.collect(), &self.config.amount_fields)?
+            ranked(competing.collect(), &self.config.amount_fields)?
         ))
     }
 

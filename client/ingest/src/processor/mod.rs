@@ -12,7 +12,7 @@
 //!
 //! Time, randomness, the store and the dead-letter topic are passed in.
 //!
-//! Invariants: a batch is finished only when the store's offset has passed it, or with [`Behind`], in which
+//! Invariants: a batch is finished only when the store's offset has passed it, or with [`StoreBehind`], in which
 //! case nothing after the gap was written. Every event of a finished batch is processed, rejected, a
 //! duplicate, or failed; a failed event was acknowledged by the dead-letter topic first.
 //!
@@ -58,16 +58,16 @@ impl From<RetryPolicy> for BackoffPolicy {
 
 /// Data of a record that is needed for a dead letter, in addition to the [`Write`].
 #[derive(Clone, Debug)]
-pub(super) struct Extra {
+pub(super) struct DeadLetterData {
     pub(super) value: Bytes,
     pub(super) redrives: u32,
     /// Simulates a failure of the store for this record.
     pub(super) fails: bool,
 }
 
-impl Extra {
-    pub(super) fn of(record: &strandline_client::ConsumerRecord) -> Extra {
-        Extra {
+impl DeadLetterData {
+    pub(super) fn of(record: &strandline_client::ConsumerRecord) -> DeadLetterData {
+        DeadLetterData {
             value: record.value.clone().unwrap_or_default(),
             redrives: super::record::redrives(&record.headers),
             // The gateway that accepted the flag was in development mode. All gateways obey it, otherwise
@@ -89,12 +89,12 @@ pub(crate) struct Health {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Work {
     pub(super) batches: Vec<Batch>,
-    pub(super) extras: BTreeMap<(Source, i64), Extra>,
+    pub(super) letter_data: BTreeMap<(Source, i64), DeadLetterData>,
 }
 
 /// The store's next offset of a source is lower than the start of the batch: records in between are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Behind {
+pub(super) struct StoreBehind {
     pub(super) of: Source,
     pub(super) next: i64,
 }
@@ -110,8 +110,8 @@ pub(super) struct Processor {
 }
 
 /// Why an attempt failed.
-enum Failed {
-    Behind(Behind),
+enum AttemptError {
+    Behind(StoreBehind),
     Because(String),
 }
 
@@ -129,8 +129,8 @@ impl Processor {
 
     /// Writes all batches, and waits as long as the store is unavailable. Returns the records for which the
     /// store may hold something else than their content.
-    pub(super) async fn write(&mut self, work: Work) -> Result<BTreeSet<(Source, i64)>, Behind> {
-        let extras = work.extras;
+    pub(super) async fn write(&mut self, work: Work) -> Result<BTreeSet<(Source, i64)>, StoreBehind> {
+        let letter_data = work.letter_data;
         let mut mismatched_offsets = BTreeSet::new();
         let mut parts = vec![work.batches];
         while let Some(part) = parts.pop() {
@@ -141,16 +141,16 @@ impl Processor {
                 continue;
             }
             let part: Arc<[Batch]> = part.into();
-            match self.attempt(&part, &extras).await {
+            match self.attempt(&part, &letter_data).await {
                 Ok(mismatched) => mismatched_offsets.extend(mismatched),
-                Err(Failed::Behind(behind)) => return Err(behind),
-                Err(Failed::Because(error)) => {
+                Err(AttemptError::Behind(behind)) => return Err(behind),
+                Err(AttemptError::Because(error)) => {
                     if let Some((first, second)) = halves(&part) {
                         parts.extend([second, first]);
                         continue;
                     }
                     let batch = &part[0];
-                    self.retry_event(batch, &extras, error).await?;
+                    self.retry_event(batch, &letter_data, error).await?;
                     for write in &batch.writes {
                         mismatched_offsets.insert((batch.source, write.offset));
                     }
@@ -164,15 +164,15 @@ impl Processor {
     async fn attempt(
         &mut self,
         batches: &Arc<[Batch]>,
-        extras: &BTreeMap<(Source, i64), Extra>,
-    ) -> Result<Vec<(Source, i64)>, Failed> {
+        letter_data: &BTreeMap<(Source, i64), DeadLetterData>,
+    ) -> Result<Vec<(Source, i64)>, AttemptError> {
         let writes = batches.iter().flat_map(|batch| batch.writes.iter().map(move |write| (batch, write)));
-        let simulated = writes
-            .filter(|(_, write)| matches!(write.verdict, Verdict::Processed(_)))
-            .any(|(batch, write)| extras.get(&(batch.source, write.offset)).is_some_and(|extra| extra.fails));
+        let simulated = writes.filter(|(_, write)| matches!(write.verdict, Verdict::Processed(_))).any(
+            |(batch, write)| letter_data.get(&(batch.source, write.offset)).is_some_and(|data| data.fails),
+        );
         if simulated {
             self.health.counts.store_errors.inc();
-            return Err(Failed::Because("simulated by ?simulateFailure=true".into()));
+            return Err(AttemptError::Because("simulated by ?simulateFailure=true".into()));
         }
         let is_single = batches.len() == 1 && events(batches) <= 1;
         let mut backoff = Backoff::new(self.retry.into());
@@ -189,7 +189,9 @@ impl Processor {
                     *self.health.error.lock() = None;
                     return Ok(mismatched_offsets);
                 }
-                Err(StoreError::Behind { of, next }) => return Err(Failed::Behind(Behind { of, next })),
+                Err(StoreError::Behind { of, next }) => {
+                    return Err(AttemptError::Behind(StoreBehind { of, next }));
+                }
                 Err(error) => error,
             };
             let is_outage = match error {
@@ -204,7 +206,7 @@ impl Processor {
                 _ => false,
             };
             if !is_outage {
-                return Err(Failed::Because(error.to_string()));
+                return Err(AttemptError::Because(error.to_string()));
             }
             self.note_outage(&error, &error);
             tokio::time::sleep(backoff.next(&mut self.rng)).await;
@@ -215,9 +217,9 @@ impl Processor {
     async fn retry_event(
         &mut self,
         batch: &Batch,
-        extras: &BTreeMap<(Source, i64), Extra>,
+        letter_data: &BTreeMap<(Source, i64), DeadLetterData>,
         mut error: String,
-    ) -> Result<(), Behind> {
+    ) -> Result<(), StoreBehind> {
         let alone: Arc<[Batch]> = Arc::new([batch.clone()]);
         let mut backoff = Backoff::new(self.retry.into());
         let mut attempts = 1;
@@ -228,16 +230,16 @@ impl Processor {
                     // counted anew once it ends.
                     attempts = 0;
                 } else if let Some(write) = batch.writes.first() {
-                    let extra = extras.get(&(batch.source, write.offset));
-                    return self.give_up(batch, extra, attempts, error).await;
+                    let data = letter_data.get(&(batch.source, write.offset));
+                    return self.give_up(batch, data, attempts, error).await;
                 }
             }
             tokio::time::sleep(backoff.next(&mut self.rng)).await;
             attempts += 1;
-            match self.attempt(&alone, extras).await {
+            match self.attempt(&alone, letter_data).await {
                 Ok(_) => return Ok(()),
-                Err(Failed::Behind(behind)) => return Err(behind),
-                Err(Failed::Because(why)) => error = why,
+                Err(AttemptError::Behind(behind)) => return Err(behind),
+                Err(AttemptError::Because(why)) => error = why,
             }
         }
     }
@@ -264,20 +266,18 @@ impl Processor {
     async fn give_up(
         &mut self,
         batch: &Batch,
-        extra: Option<&Extra>,
+        data: Option<&DeadLetterData>,
         attempts: u32,
         error: String,
-    ) -> Result<(), Behind> {
+    ) -> Result<(), StoreBehind> {
         let write = &batch.writes[0];
         let mut failed = batch.clone();
         if let Verdict::Processed(event) = &write.verdict {
             let letter = DeadLetter {
                 tenant: write.tenant.clone(),
                 id: write.id,
-                redrives: extra.map_or(0, |extra| extra.redrives),
-                value: extra
-                    .map(|extra| lasting_value(&extra.value, &write.tenant, event))
-                    .unwrap_or_default(),
+                redrives: data.map_or(0, |data| data.redrives),
+                value: data.map(|data| lasting_value(&data.value, &write.tenant, event)).unwrap_or_default(),
                 error: error.clone(),
                 attempts,
                 origin: origin(&batch.topic, batch.source, write.offset),
@@ -309,15 +309,15 @@ impl Processor {
 
     /// Retries a batch until the store accepts it. Returns false if the store rejected it `attempts` times
     /// while accepting other writes.
-    async fn write_until_accepted(&mut self, batch: Batch, attempts: u32) -> Result<bool, Behind> {
+    async fn write_until_accepted(&mut self, batch: Batch, attempts: u32) -> Result<bool, StoreBehind> {
         let batches: Arc<[Batch]> = Arc::new([batch]);
         let mut backoff = Backoff::new(self.retry.into());
         let mut refusals = 0;
         loop {
             match self.attempt(&batches, &BTreeMap::new()).await {
                 Ok(_) => return Ok(true),
-                Err(Failed::Behind(behind)) => return Err(behind),
-                Err(Failed::Because(error)) => refusals += u32::from(self.probe(&error).await),
+                Err(AttemptError::Behind(behind)) => return Err(behind),
+                Err(AttemptError::Because(error)) => refusals += u32::from(self.probe(&error).await),
             }
             if refusals >= attempts {
                 return Ok(false);

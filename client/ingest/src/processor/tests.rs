@@ -187,17 +187,20 @@ fn work(count: i64) -> Work {
         epoch: 0,
         writes: (0..count).map(write).collect(),
     };
-    let extra = |offset| {
-        ((SOURCE, offset), Extra { value: format!("value {offset}").into(), redrives: 0, fails: false })
+    let data = |offset| {
+        (
+            (SOURCE, offset),
+            DeadLetterData { value: format!("value {offset}").into(), redrives: 0, fails: false },
+        )
     };
-    Work { batches: vec![batch], extras: (0..count).map(extra).collect() }
+    Work { batches: vec![batch], letter_data: (0..count).map(data).collect() }
 }
 
 async fn run(
     store: Fake,
     letters: Letters,
     work: Work,
-) -> (Result<BTreeSet<i64>, Behind>, Arc<Fake>, Arc<Letters>) {
+) -> (Result<BTreeSet<i64>, StoreBehind>, Arc<Fake>, Arc<Letters>) {
     let store = Arc::new(Fake { started: Some(Instant::now()), ..store });
     let letters = Arc::new(letters);
     let retry =
@@ -285,7 +288,7 @@ async fn an_event_is_skipped_if_even_its_failure_record_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn a_simulated_failure_affects_only_its_event() {
     let mut work = work(4);
-    work.extras.get_mut(&(SOURCE, 2)).unwrap().fails = true;
+    work.letter_data.get_mut(&(SOURCE, 2)).unwrap().fails = true;
     let (result, store, letters) = run(Fake::default(), Letters::default(), work).await;
     assert_eq!(result, Ok(BTreeSet::from([2])));
     let p = Status::Processed;
@@ -300,7 +303,7 @@ async fn nothing_is_written_after_a_gap() {
     work.batches[0].from = 1;
     work.batches[0].writes.remove(0);
     let (result, store, _) = run(Fake::default(), Letters::default(), work).await;
-    assert_eq!(result, Err(Behind { of: SOURCE, next: 0 }));
+    assert_eq!(result, Err(StoreBehind { of: SOURCE, next: 0 }));
     assert_eq!(*store.taken.lock(), []);
 }
 

@@ -11,7 +11,7 @@
 
 mod task;
 
-pub(crate) use task::{NotRemoved, read};
+pub(crate) use task::{RemovalError, read};
 
 use crate::copies::{MAX_SKEW_MS, existed_at};
 use crate::normalise::EventId;
@@ -53,9 +53,9 @@ pub struct Cut {
     pub earlier: BTreeSet<[u8; 16]>,
 }
 
-/// The place of a record.
+/// The position of a record in the log, with its timestamp.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct RecordPosition<'a> {
     pub(crate) topic: &'a str,
     pub(crate) source: Source,
     pub(crate) offset: i64,
@@ -73,8 +73,8 @@ impl Cut {
     }
 
     /// Whether a record was written before the cut.
-    pub(crate) fn covers(&self, place: Place<'_>) -> bool {
-        let Place { topic, source, offset, timestamp_ms } = place;
+    pub(crate) fn covers(&self, position: RecordPosition<'_>) -> bool {
+        let RecordPosition { topic, source, offset, timestamp_ms } = position;
         // One record from the far future must not make a new topic look like a copy.
         timestamp_ms <= self.newest_ms
             && existed_at(self.time_ms.saturating_add(MAX_SKEW_MS), self.has_topic_of(source), timestamp_ms)
@@ -129,19 +129,20 @@ impl Removals {
     }
 
     /// Whether this record of an event is removed.
-    pub(crate) fn cover(&self, tenant: &Tenant, id: &EventId, place: Place<'_>) -> bool {
-        self.of(tenant).iter().any(|removal| removal.cut.covers(place) && removal.names(id))
+    pub(crate) fn cover(&self, tenant: &Tenant, id: &EventId, position: RecordPosition<'_>) -> bool {
+        self.of(tenant).iter().any(|removal| removal.cut.covers(position) && removal.names(id))
     }
 
     /// Whether the record of a write is removed.
     pub(crate) fn cover_write(&self, topic: &str, source: Source, write: &Write) -> bool {
-        let place = Place { topic, source, offset: write.offset, timestamp_ms: write.received_ms };
-        self.cover(&write.tenant, &write.id, place)
+        let position =
+            RecordPosition { topic, source, offset: write.offset, timestamp_ms: write.received_ms };
+        self.cover(&write.tenant, &write.id, position)
     }
 
     /// Whether a record is removed together with all earlier ones of its tenant.
-    pub(crate) fn erase(&self, tenant: &Tenant, place: Place<'_>) -> bool {
-        self.of(tenant).iter().any(|removal| removal.is_erasure() && removal.cut.covers(place))
+    pub(crate) fn erase(&self, tenant: &Tenant, position: RecordPosition<'_>) -> bool {
+        self.of(tenant).iter().any(|removal| removal.is_erasure() && removal.cut.covers(position))
     }
 
     /// Whether a dead letter that was written at `failed_ms` is about a removed record.
@@ -177,8 +178,8 @@ mod tests {
             (0, 7, 99, 1_006, false),
         ] {
             let source = Source { topic_id: [id; 16], partition };
-            let place = Place { topic: "t", source, offset, timestamp_ms };
-            assert_eq!(cut.covers(place), is_covered, "{place:?}");
+            let position = RecordPosition { topic: "t", source, offset, timestamp_ms };
+            assert_eq!(cut.covers(position), is_covered, "{position:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::normalise::EventId;
 use crate::pipeline::Ingest;
 use crate::store::{Store, StoreError};
 use crate::tenant::Tenant;
-use crate::topics::{NoTopics, Topics};
+use crate::topics::{Topics, TopicsError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a removal was not written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotRemoved {
+pub(crate) enum RemovalError {
     #[error(transparent)]
     Rules(#[from] RulesError),
     #[error("at most {events} events can be taken back, in {records} steps; this request would exceed that")]
@@ -41,7 +41,7 @@ pub(crate) async fn read(topic: &mut RulesTopic) -> Result<Arc<Removals>, Error>
 
 impl Ingest {
     /// The current end of the log. `sources` are the ids of all topics that the store has read.
-    pub(crate) async fn cut(&self, topics: &Topics, sources: Vec<[u8; 16]>) -> Result<Cut, NoTopics> {
+    pub(crate) async fn cut(&self, topics: &Topics, sources: Vec<[u8; 16]>) -> Result<Cut, TopicsError> {
         let all = |spec| topics.partitions().map(|(partition, _)| (partition, spec)).collect::<Vec<_>>();
         let admin = self.client.admin();
         let ends = admin.list_offsets(all(OffsetSpec::Latest)).await?;
@@ -64,7 +64,7 @@ impl Ingest {
         removal: Removal,
         events: Option<&[(EventId, i64)]>,
         is_operator: bool,
-    ) -> Result<(), NotRemoved> {
+    ) -> Result<(), RemovalError> {
         let named =
             |events| Removal { id: format!("{:016x}", self.client.fork_seed()), events, ..removal.clone() };
         let Some(events) = events else { return Ok(self.cluster_rules.remove(vec![named(None)]).await?) };
@@ -120,12 +120,12 @@ impl Ingest {
     }
 }
 
-fn check_room<'a>(removals: impl Iterator<Item = &'a Removal>, share: usize) -> Result<(), NotRemoved> {
+fn check_room<'a>(removals: impl Iterator<Item = &'a Removal>, share: usize) -> Result<(), RemovalError> {
     let sizes: Vec<usize> = removals.filter_map(|removal| Some(removal.events.as_ref()?.len())).collect();
     let events = MAX_EVENTS / share;
     let records = MAX_RECORDS / share;
     match sizes.len() <= records && sizes.iter().sum::<usize>() <= events {
         true => Ok(()),
-        false => Err(NotRemoved::Limit { events, records }),
+        false => Err(RemovalError::Limit { events, records }),
     }
 }

@@ -54,14 +54,14 @@ pub(super) enum Mark {
 }
 
 #[derive(Default)]
-struct Known {
+struct MarksState {
     topic_id: Option<[u8; 16]>,
     next: i64,
     marks: BTreeMap<EventId, Mark>,
     refused_at: Option<Instant>,
 }
 
-impl Known {
+impl MarksState {
     fn apply(&mut self, offset: i64, entry: Entry) {
         match entry {
             Entry::Done(ids) => {
@@ -96,7 +96,7 @@ impl Known {
             Err(error) => return Err(error),
         };
         if self.topic_id != id {
-            *self = Known { topic_id: id, ..Known::default() };
+            *self = MarksState { topic_id: id, ..MarksState::default() };
         }
         loop {
             let from = if self.next == 0 { OffsetSpec::Earliest } else { OffsetSpec::Offset(self.next) };
@@ -117,15 +117,15 @@ impl Known {
 
 /// One process's copy of the marks. Callers set the deadlines.
 #[derive(Default)]
-pub(crate) struct Marks(Mutex<Known>);
+pub(crate) struct Marks(Mutex<MarksState>);
 
 impl Marks {
     /// The current marks of these rejected events.
     pub(super) async fn of(&self, client: &Client, ids: &[EventId]) -> Result<Vec<Option<Mark>>, Error> {
-        let mut known = self.0.lock().await;
-        let caught_up = known.catch_up(client).await;
-        known.refused_at = caught_up.as_ref().is_err_and(Error::is_access_denied).then(Instant::now);
-        caught_up.map(|()| ids.iter().map(|id| known.marks.get(id).cloned()).collect())
+        let mut state = self.0.lock().await;
+        let caught_up = state.catch_up(client).await;
+        state.refused_at = caught_up.as_ref().is_err_and(Error::is_access_denied).then(Instant::now);
+        caught_up.map(|()| ids.iter().map(|id| state.marks.get(id).cloned()).collect())
     }
 
     /// Those of these rejected events that were resubmitted, as far as that can be found out quickly.
@@ -178,7 +178,7 @@ mod tests {
             ends: BTreeMap::new(),
             ids: vec![(id.to_string(), replaces)],
         };
-        let mut known = Known::default();
+        let mut state = MarksState::default();
         let entries = [
             (claim(None), Some(0)),
             (claim(None), Some(0)),
@@ -188,8 +188,8 @@ mod tests {
             (claim(Some(2)), None),
         ];
         for (offset, (entry, holder)) in (0..).zip(entries) {
-            known.apply(offset, serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap());
-            let found = if let Mark::Claimed(claim) = &known.marks[&id] { Some(claim.offset) } else { None };
+            state.apply(offset, serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap());
+            let found = if let Mark::Claimed(claim) = &state.marks[&id] { Some(claim.offset) } else { None };
             assert_eq!(found, holder, "{offset}");
         }
     }

@@ -24,11 +24,11 @@ use crate::cluster_rules::ActiveRules;
 use crate::normalise::{EventId, Sender};
 use crate::pipeline::Ingest;
 use crate::record::{self, DELIVERY, REASON, REJECTED, TENANT, header};
-use crate::schemas::{Found, KeptRecord, RECORD_MISMATCH, Rejected};
-use crate::submit::{NotSubmitted, identify};
+use crate::schemas::{CheckedEvent, KeptRecord, RECORD_MISMATCH, RejectionCause};
+use crate::submit::{SubmitError, identify};
 use crate::tenant::Tenant;
 use marks::{Entry, Mark};
-use records::Waiting;
+use records::PendingRecord;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -110,20 +110,20 @@ impl Counts {
 }
 
 /// The first records of rejected events, by the events' ids.
-pub(crate) type Rejects = BTreeMap<EventId, ConsumerRecord>;
+pub(crate) type RejectedRecords = BTreeMap<EventId, ConsumerRecord>;
 
 impl Ingest {
-    /// Resubmits up to [`STEP`] rejected events of a tenant. `caller` needs the right to write to the topics of
-    /// records; without one, the rights of the pipeline's client count. It may be cancelled at any point.
+    /// Resubmits up to [`STEP`] rejected events of a tenant. `caller` needs the permission to write to the topics of
+    /// records; without one, the permissions of the pipeline's client count. It may be cancelled at any point.
     ///
     /// # Errors
     /// If rules, schemas or marks are not available. Some events may have been written.
     pub(crate) async fn resubmit(
         &self,
         tenant: &Tenant,
-        rejects: &Rejects,
+        rejects: &RejectedRecords,
         caller: Option<&Requester>,
-    ) -> Result<Outcomes, NotSubmitted> {
+    ) -> Result<Outcomes, SubmitError> {
         let mut outcomes = Outcomes::new();
         if rejects.is_empty() {
             return Ok(outcomes);
@@ -149,7 +149,7 @@ impl Ingest {
             let kept = serde_json::from_slice::<KeptRecord>(record.value.as_deref().unwrap_or_default());
             match kept.map_err(|error| error.to_string()).and_then(|kept| Ok((kept.draft()?, kept.arrival))) {
                 Ok((draft, arrival)) => {
-                    waiting.push(((record.timestamp_ms, arrival), Waiting { id, draft, claim }))
+                    waiting.push(((record.timestamp_ms, arrival), PendingRecord { id, draft, claim }))
                 }
                 Err(why) => {
                     drop(outcomes.insert(id, Outcome::Failed(format!("the kept record is damaged: {why}"))))
@@ -174,12 +174,12 @@ impl Ingest {
         tenant: &Tenant,
         events: &[(EventId, &ConsumerRecord)],
         outcomes: &mut Outcomes,
-    ) -> Result<(), NotSubmitted> {
+    ) -> Result<(), SubmitError> {
         // Resubmitting never moves an event to another tenant.
         let sender = Sender { tenant: tenant.clone(), may_name_tenant: false };
         let mut ids = Vec::new();
         let mut texts = Vec::<&RawValue>::new();
-        let mut found = Vec::<Found>::new();
+        let mut found = Vec::<CheckedEvent>::new();
         for (id, record) in events {
             let Ok(text) = serde_json::from_slice::<&RawValue>(record.value.as_deref().unwrap_or_default())
             else {
@@ -200,7 +200,7 @@ impl Ingest {
             ids.push((*id, record::upload_in(&record.headers)));
         }
         for (at, detail) in rules.in_force.schema_checks.mismatches(&texts, &found).await? {
-            found[at].1 = Err(Rejected::BySchema { detail, client: None });
+            found[at].1 = Err(RejectionCause::BySchema { detail, client: None });
         }
         let mut accepted = Vec::new();
         let mut records = Vec::new();
@@ -231,10 +231,10 @@ impl Ingest {
         &self,
         rules: &ActiveRules,
         tenant: &Tenant,
-        mut records: Vec<Waiting>,
+        mut records: Vec<PendingRecord>,
         caller: Option<&Requester>,
         outcomes: &mut Outcomes,
-    ) -> Result<(), NotSubmitted> {
+    ) -> Result<(), SubmitError> {
         let mut refusals = BTreeMap::new();
         for record in &records {
             let topic = &record.draft.topic;
@@ -252,7 +252,7 @@ impl Ingest {
         records.retain(|record| !outcomes.contains_key(&record.id));
         let drafts: Vec<_> = records.iter().map(|record| record.draft.clone()).collect();
         for (at, detail) in rules.in_force.schema_checks.of_records(&drafts, tenant).await? {
-            outcomes.insert(records[at].id, Outcome::Rejected(Rejected::Record(detail).to_string()));
+            outcomes.insert(records[at].id, Outcome::Rejected(RejectionCause::Record(detail).to_string()));
         }
         records.retain(|record| !outcomes.contains_key(&record.id));
         Ok(self.write_once(records, outcomes).await?)

@@ -15,7 +15,7 @@ use crate::record::header;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_client::{Error, Isolation, OffsetSpec, ReadOptions, Record, TopicPartition};
-use strandline_gateway::extension::Draft;
+use strandline_gateway::extension::RecordDraft;
 use tokio::time::{Instant, timeout};
 
 /// Header of a resubmitted record, with the id that it has among the rejected events.
@@ -29,9 +29,9 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 const SEARCH_WITHIN: Duration = Duration::from_secs(10);
 
 /// A rejected record that now matches its schemas.
-pub(super) struct Waiting {
+pub(super) struct PendingRecord {
     pub(super) id: EventId,
-    pub(super) draft: Draft,
+    pub(super) draft: RecordDraft,
     /// The claim of an earlier attempt.
     pub(super) claim: Option<std::sync::Arc<Claim>>,
 }
@@ -44,7 +44,7 @@ impl Ingest {
     /// Writes the records that nobody else has written or is writing.
     pub(super) async fn write_once(
         &self,
-        records: Vec<Waiting>,
+        records: Vec<PendingRecord>,
         outcomes: &mut Outcomes,
     ) -> Result<(), Error> {
         let mut ends = BTreeMap::new();
@@ -86,7 +86,7 @@ impl Ingest {
         let producer = self.producer()?;
         let began = Instant::now();
         let replaced =
-            |record: &Waiting| (record.id.to_string(), record.claim.as_ref().map(|claim| claim.offset));
+            |record: &PendingRecord| (record.id.to_string(), record.claim.as_ref().map(|claim| claim.offset));
         let claim = Entry::Claim {
             at_ms: self.client.now_ms(),
             ends: ends.into_iter().filter_map(|(topic, ends)| Some((topic, ends.ok()?))).collect(),

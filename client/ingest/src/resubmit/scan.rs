@@ -1,12 +1,12 @@
 //! Resubmission for programs without a store: it finds the rejected events by reading the topics.
 
-use super::{Outcomes, Rejects, STEP};
+use super::{Outcomes, RejectedRecords, STEP};
 use crate::cluster_rules::RulesError;
 use crate::config::{IngestConfig, StoreLocation};
 use crate::normalise::{EventId, composed};
 use crate::pipeline::Ingest;
 use crate::store::{Source, Verdict, Write};
-use crate::submit::NotSubmitted;
+use crate::submit::SubmitError;
 use crate::tenant::Tenant;
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, VecDeque};
@@ -50,10 +50,10 @@ pub enum ScanError {
     Unavailable(String),
 }
 
-impl From<NotSubmitted> for ScanError {
-    fn from(error: NotSubmitted) -> Self {
+impl From<SubmitError> for ScanError {
+    fn from(error: SubmitError) -> Self {
         match error {
-            NotSubmitted::Cluster(error) | NotSubmitted::Topics(crate::topics::NoTopics::Cluster(error)) => {
+            SubmitError::Cluster(error) | SubmitError::Topics(crate::topics::TopicsError::Cluster(error)) => {
                 error.into()
             }
             other => ScanError::Unavailable(other.to_string()),
@@ -77,7 +77,7 @@ impl Scan {
     /// Looks up the topics. It writes nothing yet.
     ///
     /// # Errors
-    /// If the cluster does not answer, or the client may not read the rules.
+    /// If the cluster does not respond, or the client may not read the rules.
     #[inline(never)]
     pub fn begin(client: Client, selection: Selection) -> BoxFuture<'static, Result<Scan, ScanError>> {
         Box::pin(async move {
@@ -88,12 +88,12 @@ impl Scan {
                 Default::default(),
             );
             let ingest = ingest.map_err(ScanError::Unavailable)?;
-            // Without the right to the rules, a pipeline goes on with the defaults and without schemas.
+            // Without permission to read the rules, a pipeline goes on with the defaults and without schemas.
             ingest.cluster_rules.history().await.map_err(|error| match error {
                 RulesError::Cluster(error) => ScanError::Cluster(error),
                 other => ScanError::Unavailable(other.to_string()),
             })?;
-            let topics = ingest.topics.get().await.map_err(NotSubmitted::from)?;
+            let topics = ingest.topics.get().await.map_err(SubmitError::from)?;
             let partitions: Vec<_> = topics.iter().flat_map(|topics| topics.partitions()).collect();
             let admin = client.admin();
             let at = |place: OffsetSpec| {
@@ -130,8 +130,8 @@ impl Scan {
             let options = ReadOptions { max_records: STEP, ..ReadOptions::default() };
             let page = self.ingest.client.read(partition, OffsetSpec::Offset(offsets.start), options).await?;
             let records: Vec<_> = page.records.iter().map(|record| (*source, record)).collect();
-            let writes = self.ingest.writes_of(&records).await.map_err(NotSubmitted::from)?;
-            let mut rejects = Rejects::new();
+            let writes = self.ingest.writes_of(&records).await.map_err(SubmitError::from)?;
+            let mut rejects = RejectedRecords::new();
             let removals = self.ingest.cluster_rules.known_removals();
             for (write, record) in
                 writes.iter().zip(&page.records).filter(|(write, _)| self.selection.has(write))

@@ -12,7 +12,7 @@ mod rule;
 pub(crate) use records::{KeptRecord, RECORD_MISMATCH};
 pub use rule::SchemaRule;
 
-use super::normalise::{EventId, Normalised, Rejection};
+use super::normalise::{EventId, NormalisedEvent, Rejection};
 use super::pipeline::{Ingest, Stage};
 use super::store::{EventLookup, Status, Store};
 use super::tenant::Tenant;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::schemas::codec::{Codec, ResolvedSchema};
-use strandline_gateway::extension::{Draft, run_schema_work};
+use strandline_gateway::extension::{RecordDraft, run_schema_work};
 use strandline_schema::Schema;
 use tokio::time::{Instant, timeout_at};
 
@@ -42,7 +42,7 @@ const OPEN_EVERY: Duration = Duration::from_millis(20);
 
 /// Why the events of a request could not be checked. None of them was written.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unchecked {
+pub(super) enum SchemaCheckError {
     /// The registry did not provide a usable schema.
     #[error("cannot check events with the schema {of}: {cause}")]
     Schema { of: String, cause: String },
@@ -84,8 +84,8 @@ impl SchemaChecks {
     pub(super) async fn mismatches(
         &self,
         texts: &[&RawValue],
-        found: &[Found],
-    ) -> Result<Mismatches, Unchecked> {
+        found: &[CheckedEvent],
+    ) -> Result<Mismatches, SchemaCheckError> {
         if self.rules.is_empty() {
             return Ok(Vec::new());
         }
@@ -94,7 +94,7 @@ impl SchemaChecks {
     }
 
     /// Whether a rule names the topic of one of these records.
-    fn cover_any(&self, records: &[Draft]) -> bool {
+    fn cover_any(&self, records: &[RecordDraft]) -> bool {
         let mut topics = self.rules.iter().filter_map(|cached| cached.rule.topic.as_deref());
         topics.any(|topic| records.iter().any(|record| *record.topic == *topic))
     }
@@ -102,9 +102,9 @@ impl SchemaChecks {
     /// Checks the values of a tenant's records. A tombstone always passes.
     pub(super) async fn of_records(
         &self,
-        records: &[Draft],
+        records: &[RecordDraft],
         tenant: &Tenant,
-    ) -> Result<Mismatches, Unchecked> {
+    ) -> Result<Mismatches, SchemaCheckError> {
         let texts: Vec<&[u8]> = records
             .iter()
             .map(|record| record.decoded.as_deref().or(record.value.as_deref()).unwrap_or_default())
@@ -121,7 +121,7 @@ impl SchemaChecks {
         &self,
         texts: &[&[u8]],
         applies: &(dyn Fn(&SchemaRule, usize) -> bool + Sync),
-    ) -> Result<Mismatches, Unchecked> {
+    ) -> Result<Mismatches, SchemaCheckError> {
         let mut mismatches = BTreeMap::new();
         let deadline = Instant::now() + CHECK_WITHIN;
         for cached in &self.rules {
@@ -131,7 +131,7 @@ impl SchemaChecks {
             if chosen.is_empty() {
                 continue;
             }
-            let late = |_| Unchecked::Schema {
+            let late = |_| SchemaCheckError::Schema {
                 of: origin(rule),
                 cause: format!("that takes longer than {CHECK_WITHIN:?}; send fewer events at once"),
             };
@@ -158,9 +158,9 @@ impl SchemaChecks {
         Ok(mismatches.into_iter().collect())
     }
 
-    async fn fetch(&self, cached: &CachedRule) -> Result<ResolvedSchema, Unchecked> {
+    async fn fetch(&self, cached: &CachedRule) -> Result<ResolvedSchema, SchemaCheckError> {
         let SchemaRule { subject, version, .. } = &cached.rule;
-        let unchecked = |cause: String| Unchecked::Schema { of: origin(&cached.rule), cause };
+        let unchecked = |cause: String| SchemaCheckError::Schema { of: origin(&cached.rule), cause };
         let asked = Instant::now();
         let usable = run_schema_work(async {
             let resolved =
@@ -216,7 +216,7 @@ async fn validate(schema: &Schema, texts: &[&[u8]], chosen: &[usize]) -> Mismatc
 
 /// Why an event is rejected.
 #[derive(Debug)]
-pub(super) enum Rejected {
+pub(super) enum RejectionCause {
     /// It cannot be normalised.
     ByRules(Rejection),
     /// It does not match a schema.
@@ -225,30 +225,30 @@ pub(super) enum Rejected {
     Record(String),
 }
 
-impl Rejected {
+impl RejectionCause {
     /// Returns the event's client, if it could be read.
     pub(super) fn client(&self) -> Option<&str> {
         match self {
-            Rejected::ByRules(Rejection { client, .. }) | Rejected::BySchema { client, .. } => {
+            RejectionCause::ByRules(Rejection { client, .. }) | RejectionCause::BySchema { client, .. } => {
                 client.as_deref()
             }
-            Rejected::Record(_) => None,
+            RejectionCause::Record(_) => None,
         }
     }
 }
 
-impl fmt::Display for Rejected {
+impl fmt::Display for RejectionCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Rejected::ByRules(rejection) => write!(f, "{rejection}"),
-            Rejected::BySchema { detail, .. } => write!(f, "schema_mismatch: {detail}"),
-            Rejected::Record(detail) => write!(f, "{RECORD_MISMATCH}{detail}"),
+            RejectionCause::ByRules(rejection) => write!(f, "{rejection}"),
+            RejectionCause::BySchema { detail, .. } => write!(f, "schema_mismatch: {detail}"),
+            RejectionCause::Record(detail) => write!(f, "{RECORD_MISMATCH}{detail}"),
         }
     }
 }
 
 /// The identity of an event, and the result of normalising it.
-pub(super) type Found = (EventId, Result<Normalised, Rejected>);
+pub(super) type CheckedEvent = (EventId, Result<NormalisedEvent, RejectionCause>);
 
 impl Ingest {
     /// Turns the events that do not match their schemas into rejections.
@@ -256,8 +256,8 @@ impl Ingest {
         &self,
         checks: &SchemaChecks,
         texts: &[&RawValue],
-        found: &mut [Found],
-    ) -> Result<(), Unchecked> {
+        found: &mut [CheckedEvent],
+    ) -> Result<(), SchemaCheckError> {
         let mismatches = checks.mismatches(texts, found).await?;
         let lookups = mismatches.iter().filter_map(|(at, _)| {
             // An event without a time and an id is a new one each time.
@@ -274,12 +274,12 @@ impl Ingest {
             false => tokio::time::timeout(TIMEOUT, self.accepted_before(lookups))
                 .await
                 .unwrap_or_else(|_| Err(format!("it did not reach the end of the log within {TIMEOUT:?}")))
-                .map_err(Unchecked::Store)?,
+                .map_err(SchemaCheckError::Store)?,
         };
         for (at, detail) in mismatches {
             if !accepted.contains(&found[at].0) {
                 let client = found[at].1.as_ref().ok().map(|found| found.event.client.clone());
-                let rejection = Rejected::BySchema { detail, client };
+                let rejection = RejectionCause::BySchema { detail, client };
                 let id = EventId::of(rejected_text(texts[at].get(), &rejection).as_bytes());
                 found[at] =
                     (found[at].1.as_ref().map_or(id, |found| id.within(&found.tenant)), Err(rejection));
@@ -318,8 +318,8 @@ impl Ingest {
 ///
 /// The identity of an accepted event is the digest of its canonical form. A schema may reject exactly that text, and
 /// a later version accept it. A line break keeps the two identities apart.
-pub(super) fn rejected_text<'a>(text: &'a str, rejection: &Rejected) -> Cow<'a, str> {
-    match matches!(rejection, Rejected::BySchema { .. }) && text.starts_with(r#"{"amount":""#) {
+pub(super) fn rejected_text<'a>(text: &'a str, rejection: &RejectionCause) -> Cow<'a, str> {
+    match matches!(rejection, RejectionCause::BySchema { .. }) && text.starts_with(r#"{"amount":""#) {
         true => format!("{text}\n").into(),
         false => text.into(),
     }

@@ -6,12 +6,12 @@
 //! The kept record has its topic, key, headers and timestamp, and its reason begins with `record_mismatch`. The
 //! response to a batch with such a record is `partly-written`; for OpenTelemetry it is 200 with `partialSuccess`.
 
-use super::Rejected;
+use super::RejectionCause;
 use super::rule::OWN_TOPICS;
 use crate::normalise::EventId;
 use crate::pipeline::{Ingest, Stage};
 use crate::record;
-use crate::submit::NotSubmitted;
+use crate::submit::SubmitError;
 use crate::tenant::{Tenant, TenantRules};
 use axum::http::StatusCode;
 use base64::Engine;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use strandline_client::{AclOperation, ErrorKind, Header};
-use strandline_gateway::extension::{Draft, Rejections, Requester, Right};
+use strandline_gateway::extension::{Permission, RecordDraft, Rejections, Requester};
 use strandline_gateway::http::problem::Problem;
 
 /// Beginning of the reason of a rejected record. No event is rejected with it.
@@ -73,7 +73,7 @@ impl Blob {
 }
 
 impl KeptRecord {
-    fn new(draft: &Draft, now_ms: i64, arrival: (String, usize)) -> KeptRecord {
+    fn new(draft: &RecordDraft, wall_ms: i64, arrival: (String, usize)) -> KeptRecord {
         let json = draft.decoded.as_ref().or(draft.value.as_ref());
         let json = json.and_then(|json| serde_json::from_slice::<Option<Box<RawValue>>>(json).ok()).flatten();
         let is_json = |value: &&Bytes| json.as_ref().is_some_and(|json| json.get().as_bytes() == &value[..]);
@@ -85,21 +85,22 @@ impl KeptRecord {
             bytes: draft.value.as_ref().filter(|value| !is_json(value)).map(Blob::of),
             value: json,
             headers: draft.headers.iter().map(header).collect(),
-            timestamp: draft.timestamp_ms.unwrap_or(now_ms),
+            timestamp: draft.timestamp_ms.unwrap_or(wall_ms),
             arrival,
         }
     }
 
     /// The record as it would have been written.
-    pub(crate) fn draft(&self) -> Result<Draft, String> {
-        // No rule covers these. Another program has written the record, and must not borrow the resubmitter's rights.
+    pub(crate) fn draft(&self) -> Result<RecordDraft, String> {
+        // No rule covers these. Another program has written the record, and must not borrow the resubmitter's
+        // permissions.
         if self.topic.starts_with(OWN_TOPICS) {
             return Err("its topic belongs to the pipeline".into());
         }
         let bytes = |blob: &Option<Blob>| blob.as_ref().map(Blob::bytes).transpose();
         let json = self.value.as_ref().map(|json| Bytes::from(json.get().to_owned()));
         let headers = self.headers.iter().map(|(name, value)| Ok(Header::new(name.bytes()?, bytes(value)?)));
-        Ok(Draft {
+        Ok(RecordDraft {
             topic: self.topic.as_str().into(),
             partition: self.partition,
             key: bytes(&self.key)?,
@@ -113,7 +114,7 @@ impl KeptRecord {
 
 impl Ingest {
     /// Finds the records that do not match the schemas of their topics, and keeps them for audit.
-    pub(crate) async fn screen(&self, records: &[Draft]) -> Result<Rejections, Problem> {
+    pub(crate) async fn screen(&self, records: &[RecordDraft]) -> Result<Rejections, Problem> {
         // Topics without a schema do not depend on the topic of the rules.
         if self.cluster_rules.last_known().is_some_and(|known| !known.schema_checks.cover_any(records)) {
             return Ok(Rejections::new());
@@ -121,14 +122,14 @@ impl Ingest {
         self.reject_mismatches(records).await.map_err(|problem| problem.may_have_happened(false))
     }
 
-    async fn reject_mismatches(&self, records: &[Draft]) -> Result<Rejections, Problem> {
+    async fn reject_mismatches(&self, records: &[RecordDraft]) -> Result<Rejections, Problem> {
         let in_force = self.in_force().await?;
         if !in_force.schema_checks.cover_any(records) {
             return Ok(Rejections::new());
         }
         let tenant = tenant_of_caller(&in_force.document.tenants).await?;
         let mismatches =
-            in_force.schema_checks.of_records(records, &tenant).await.map_err(NotSubmitted::from)?;
+            in_force.schema_checks.of_records(records, &tenant).await.map_err(SubmitError::from)?;
         if mismatches.is_empty() {
             return Ok(Rejections::new());
         }
@@ -137,22 +138,22 @@ impl Ingest {
             _ => self.topics.ensure().await.map(|_| None)?,
         };
         let version = self.topics.version().await?;
-        let now_ms = self.client.now_ms();
+        let wall_ms = self.client.now_ms();
         let owners = vec![tenant.clone(); mismatches.len()];
         let admitted = self
             .quotas
             .admit(&in_force.document.tenants, &owners, store.as_deref(), || self.client.now_ms())
             .await;
-        admitted.map_err(NotSubmitted::from)?;
+        admitted.map_err(SubmitError::from)?;
         let request = format!("{:016x}", self.client.fork_seed());
         let mut kept = Vec::new();
         let mut rejected = Vec::new();
         for (at, detail) in mismatches {
-            let record = KeptRecord::new(&records[at], now_ms, (request.clone(), at));
+            let record = KeptRecord::new(&records[at], wall_ms, (request.clone(), at));
             let text = serde_json::to_string(&record).expect("strings are JSON");
             let id = EventId::of(text.as_bytes()).within(&tenant);
-            let why = Rejected::Record(detail);
-            kept.push(record::rejected(&tenant, &text, id, &why, version, "").timestamp_ms(now_ms));
+            let why = RejectionCause::Record(detail);
+            kept.push(record::rejected(&tenant, &text, id, &why, version, "").timestamp_ms(wall_ms));
             rejected.push((at, id, why));
         }
         let mut rejections = Rejections::new();
@@ -173,13 +174,13 @@ impl Ingest {
     }
 }
 
-/// The tenant that owns the rejected records of the caller, who needs no right to events.
+/// The tenant that owns the rejected records of the caller, who needs no permission on events.
 async fn tenant_of_caller(rules: &TenantRules) -> Result<Tenant, Problem> {
     if !rules.are_on() {
         return Ok(Tenant::default());
     }
     let caller = Requester::current()?;
-    Ok(match caller.has(Right::Topic(AclOperation::Write, record::EVENTS)).await? {
+    Ok(match caller.has(Permission::Topic(AclOperation::Write, record::EVENTS)).await? {
         true => caller.user().and_then(|user| rules.listing(user)).cloned().unwrap_or_default(),
         false => rules.of_user(caller.user()).unwrap_or_default(),
     })
@@ -192,20 +193,20 @@ mod tests {
     #[test]
     fn a_kept_record_comes_back_byte_for_byte() {
         let bytes = |bytes: &'static [u8]| Some(Bytes::from_static(bytes));
-        let plain = Draft { topic: "t".into(), timestamp_ms: Some(5), ..Draft::default() };
+        let plain = RecordDraft { topic: "t".into(), timestamp_ms: Some(5), ..RecordDraft::default() };
         let headers = vec![Header::new("a", bytes(b"\xff")), Header::new("a", None)];
         for draft in [
-            Draft {
+            RecordDraft {
                 value: bytes(br#"{ "a": 1.50 }"#),
                 key: bytes(b"\0\xfe"),
                 partition: Some(2),
                 headers,
                 ..plain.clone()
             },
-            Draft { value: bytes(b"\0\0\0\0\x07\x80"), decoded: bytes(b"{}"), ..plain.clone() },
-            Draft { value: bytes(b"a line"), ..plain.clone() },
-            Draft { value: bytes(b"null"), ..plain.clone() },
-            Draft { value: bytes(b" 1\n"), decoded: bytes(b"1"), ..plain.clone() },
+            RecordDraft { value: bytes(b"\0\0\0\0\x07\x80"), decoded: bytes(b"{}"), ..plain.clone() },
+            RecordDraft { value: bytes(b"a line"), ..plain.clone() },
+            RecordDraft { value: bytes(b"null"), ..plain.clone() },
+            RecordDraft { value: bytes(b" 1\n"), decoded: bytes(b"1"), ..plain.clone() },
         ] {
             let text = serde_json::to_string(&KeptRecord::new(&draft, 9, ("r".into(), 0))).unwrap();
             assert_eq!(serde_json::from_str::<KeptRecord>(&text).unwrap().draft(), Ok(draft), "{text}");
@@ -214,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_kept_record_never_goes_to_a_topic_of_the_pipeline() {
-        let forged = Draft { topic: "ingest.rules".into(), ..Draft::default() };
+        let forged = RecordDraft { topic: "ingest.rules".into(), ..RecordDraft::default() };
         assert!(KeptRecord::new(&forged, 9, ("r".into(), 0)).draft().is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! An entry of `schemas` in the rules: a schema, and the events or records that must match it. Pure.
 
-use crate::normalise::{Normalised, composed};
+use crate::normalise::{NormalisedEvent, composed};
 use crate::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -119,7 +119,7 @@ impl SchemaRule {
         named.reduce(|all, one| format!("{all}, {one}")).unwrap_or_else(|| "all events".into())
     }
 
-    pub(super) fn applies_to(&self, found: &Normalised) -> bool {
+    pub(super) fn applies_to(&self, found: &NormalisedEvent) -> bool {
         self.topic.is_none()
             && self.covers(&found.tenant)
             && self.client.as_ref().is_none_or(|client| composed(client) == found.event.client)

@@ -16,7 +16,7 @@ const REVIVE: &str = "ON CONFLICT (tenant, time_ms, id) DO UPDATE \
                       received_ms = excluded.received_ms, reason = NULL, attempts = NULL, original = NULL";
 
 /// Result of a transaction.
-pub(super) struct Applied {
+pub(super) struct ApplyOutcome {
     /// See [`Store::apply`](super::Store::apply).
     pub(super) mismatched_offsets: Vec<(Source, i64)>,
     /// Tenants whose fresh events should now be merged.
@@ -28,7 +28,7 @@ pub(super) fn apply(
     sql: &dyn Sql,
     batches: &[Batch],
     cache: &removals::Cache,
-) -> Result<Applied, StoreError> {
+) -> Result<ApplyOutcome, StoreError> {
     let mut mismatched_offsets = Vec::new();
     let batches = &*cache.without_removed(sql, batches, &mut mismatched_offsets)?;
     let locked = sources::lock(sql, batches)?;
@@ -59,7 +59,7 @@ pub(super) fn apply(
         }
     }
     mismatched_offsets.extend(plan.mismatched_offsets);
-    Ok(Applied { mismatched_offsets, due })
+    Ok(ApplyOutcome { mismatched_offsets, due })
 }
 
 /// Returns the state of a tenant's tables, which is the default for a new tenant.

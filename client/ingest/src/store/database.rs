@@ -8,7 +8,7 @@ use std::any::Any;
 
 /// The kind of a transaction, which selects its connection and its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum TransactionKind {
     /// Reads one snapshot, briefly. It must not wait behind a long query.
     Lookup,
     /// Reads one snapshot.
@@ -18,9 +18,9 @@ pub enum Work {
     Positions,
     /// Writes.
     Write,
-    /// Writes while no [`Work::Exclusive`] runs.
+    /// Writes while no [`TransactionKind::Exclusive`] runs.
     Shared,
-    /// Writes while no other [`Work::Shared`] or [`Work::Exclusive`] runs.
+    /// Writes while no other [`TransactionKind::Shared`] or [`TransactionKind::Exclusive`] runs.
     Exclusive,
 }
 
@@ -30,34 +30,34 @@ pub trait Database: Send + Sync + 'static {
     /// See [`Store::shared`].
     const SHARED: bool;
 
-    fn chores(&self) -> &Chores;
+    fn maintenance(&self) -> &MaintenanceState;
 
     /// Runs `job` in a transaction, within the deadline of the store. An error rolls it back.
-    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError>;
+    async fn run_job(&self, kind: TransactionKind, job: Job) -> Result<JobOutput, StoreError>;
 
     /// Like [`run_job`](Self::run_job), with the type of the result.
-    fn run<T, F>(&self, work: Work, job: F) -> BoxFuture<'_, Result<T, StoreError>>
+    fn run<T, F>(&self, kind: TransactionKind, job: F) -> BoxFuture<'_, Result<T, StoreError>>
     where
         T: Send + 'static,
         F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
     {
-        typed(self.run_job(work, Box::new(move |sql| Ok(Box::new(job(sql)?) as Returned))))
+        typed(self.run_job(kind, Box::new(move |sql| Ok(Box::new(job(sql)?) as JobOutput))))
     }
 }
 
 /// The statements of a transaction. Their types are erased, so that the code around them is compiled once.
-pub type Job = Box<dyn FnOnce(&dyn Sql) -> Result<Returned, StoreError> + Send>;
-pub type Returned = Box<dyn Any + Send>;
+pub type Job = Box<dyn FnOnce(&dyn Sql) -> Result<JobOutput, StoreError> + Send>;
+pub type JobOutput = Box<dyn Any + Send>;
 
 fn typed<T: 'static>(
-    call: BoxFuture<'_, Result<Returned, StoreError>>,
+    call: BoxFuture<'_, Result<JobOutput, StoreError>>,
 ) -> BoxFuture<'_, Result<T, StoreError>> {
     Box::pin(async { Ok(*call.await?.downcast::<T>().expect("the job returns this type")) })
 }
 
-/// Work that spans several calls. Losing this state only delays the work.
+/// The state of maintenance work that spans several calls. Losing this state only delays the work.
 #[derive(Debug)]
-pub struct Chores {
+pub struct MaintenanceState {
     /// Tenants whose fresh events are merged before the next write.
     due: Mutex<BTreeSet<Tenant>>,
     /// Number of events that a merge takes on.
@@ -67,9 +67,9 @@ pub struct Chores {
     removals: Arc<removals::Cache>,
 }
 
-impl Default for Chores {
+impl Default for MaintenanceState {
     fn default() -> Self {
-        Chores {
+        MaintenanceState {
             due: Mutex::default(),
             merge_step: rollup::MERGE_STEP.into(),
             expiry_cursors: Mutex::default(),
@@ -81,22 +81,25 @@ impl Default for Chores {
 /// Merges the fresh events of the tenants that have too many. This happens before a write, so that a store that
 /// cannot merge accepts nothing more, and `fresh` stays bounded.
 async fn merge_due(database: &impl Database) -> Result<(), StoreError> {
-    let chores = database.chores();
-    let due = chores.due.lock().clone();
+    let maintenance = database.maintenance();
+    let due = maintenance.due.lock().clone();
     for tenant in due {
         // Other gateways may keep adding events; this one must get back to its own.
         let mut left = 2 * rollup::MERGE_STEP;
         while left > 0 {
-            let step = *chores.merge_step.lock();
+            let step = *maintenance.merge_step.lock();
             let owner = tenant.clone();
-            match database.run(Work::Write, move |sql| rollup::merge_if_due(sql, &owner, step)).await {
+            match database
+                .run(TransactionKind::Write, move |sql| rollup::merge_if_due(sql, &owner, step))
+                .await
+            {
                 Ok(is_due) => {
-                    *chores.merge_step.lock() = (step + step / 8).min(rollup::MERGE_STEP);
+                    *maintenance.merge_step.lock() = (step + step / 8).min(rollup::MERGE_STEP);
                     left = if is_due { left.saturating_sub(step) } else { 0 };
                 }
                 Err(error) => {
                     // Besides the deadline, a limit of the server or of a pooler may end a large transaction.
-                    *chores.merge_step.lock() = (step / 4).max(rollup::ROW_EVENTS);
+                    *maintenance.merge_step.lock() = (step / 4).max(rollup::ROW_EVENTS);
                     let why = match error {
                         StoreError::Unavailable(why) | StoreError::OutOfOrder(why) => why,
                         error => error.to_string(),
@@ -106,7 +109,7 @@ async fn merge_due(database: &impl Database) -> Result<(), StoreError> {
                 }
             }
         }
-        chores.due.lock().remove(&tenant);
+        maintenance.due.lock().remove(&tenant);
     }
     Ok(())
 }
@@ -118,16 +121,16 @@ impl<D: Database> Store for D {
     }
 
     async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError> {
-        self.run(Work::Positions, sources::positions).await
+        self.run(TransactionKind::Positions, sources::positions).await
     }
 
     async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError> {
-        let positions = self.run(Work::Lookup, sources::positions).await?;
+        let positions = self.run(TransactionKind::Lookup, sources::positions).await?;
         Ok(positions.into_iter().map(|(source, position)| (source, position.next)).collect())
     }
 
     async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError> {
-        self.run(Work::Write, move |sql| sources::rewind(sql, source, next)).await
+        self.run(TransactionKind::Write, move |sql| sources::rewind(sql, source, next)).await
     }
 
     async fn drop_tail(&self, source: Source, offsets: Range<i64>) -> Result<usize, StoreError> {
@@ -136,14 +139,15 @@ impl<D: Database> Store for D {
 
     async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
         merge_due(self).await?;
-        let cache = self.chores().removals.clone();
-        let applied = self.run(Work::Shared, move |sql| apply::apply(sql, &batches, &cache)).await?;
-        self.chores().due.lock().extend(applied.due);
+        let cache = self.maintenance().removals.clone();
+        let applied =
+            self.run(TransactionKind::Shared, move |sql| apply::apply(sql, &batches, &cache)).await?;
+        self.maintenance().due.lock().extend(applied.due);
         Ok(applied.mismatched_offsets)
     }
 
     async fn merge(&self, tenant: Tenant) -> Result<(), StoreError> {
-        self.run(Work::Write, move |sql| {
+        self.run(TransactionKind::Write, move |sql| {
             sql.lock_rollups(&tenant, true)?;
             rollup::merge(sql, &tenant, rollup::MERGE_STEP).map(drop)
         })
@@ -151,46 +155,48 @@ impl<D: Database> Store for D {
     }
 
     async fn probe(&self) -> Result<(), StoreError> {
-        self.run(Work::Write, |sql| sql.execute("UPDATE totals SET checks = checks + 1", &[])).await
+        self.run(TransactionKind::Write, |sql| sql.execute("UPDATE totals SET checks = checks + 1", &[]))
+            .await
     }
 
     async fn get(&self, lookups: Vec<EventLookup>) -> Result<BTreeMap<EventId, StoredEvent>, StoreError> {
-        self.run(Work::Lookup, move |sql| events::get(sql, &lookups)).await
+        self.run(TransactionKind::Lookup, move |sql| events::get(sql, &lookups)).await
     }
 
     async fn list(&self, filter: EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
-        self.run(Work::Query, move |sql| events::list(sql, &filter)).await
+        self.run(TransactionKind::Query, move |sql| events::list(sql, &filter)).await
     }
 
     async fn aggregate(&self, query: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError> {
-        self.run(Work::Query, move |sql| rollup::aggregate(sql, query)).await
+        self.run(TransactionKind::Query, move |sql| rollup::aggregate(sql, query)).await
     }
 
     async fn series(&self, query: SeriesQuery) -> Result<Vec<Series>, StoreError> {
-        self.run(Work::Query, move |sql| rollup::series(sql, &query)).await
+        self.run(TransactionKind::Query, move |sql| rollup::series(sql, &query)).await
     }
 
     async fn totals(&self) -> Result<Totals, StoreError> {
-        self.run(Work::Lookup, tenants::totals).await
+        self.run(TransactionKind::Lookup, tenants::totals).await
     }
 
     async fn tenant_totals(
         &self,
         arrival_ms: Option<Range<i64>>,
     ) -> Result<BTreeMap<Tenant, Totals>, StoreError> {
-        let work = if arrival_ms.is_some() { Work::Query } else { Work::Lookup };
-        self.run(work, move |sql| tenants::totals_by_tenant(sql, arrival_ms)).await
+        let kind = if arrival_ms.is_some() { TransactionKind::Query } else { TransactionKind::Lookup };
+        self.run(kind, move |sql| tenants::totals_by_tenant(sql, arrival_ms)).await
     }
 
     async fn expire(&self, expiry: Expiry) -> Result<bool, StoreError> {
-        let cursors = &self.chores().expiry_cursors;
+        let cursors = &self.maintenance().expiry_cursors;
         let tenant = expiry.tenant.clone();
         let cursor = cursors.lock().get(&tenant).copied();
         // Writers wait only if there is something to move.
-        let (keys, next) = self.run(Work::Query, move |sql| expiry::select(sql, &expiry, cursor)).await?;
+        let (keys, next) =
+            self.run(TransactionKind::Query, move |sql| expiry::select(sql, &expiry, cursor)).await?;
         if !keys.is_empty() {
             let tenant = tenant.clone();
-            self.run(Work::Exclusive, move |sql| expiry::expire(sql, &tenant, &keys)).await?;
+            self.run(TransactionKind::Exclusive, move |sql| expiry::expire(sql, &tenant, &keys)).await?;
         }
         match next {
             Some(next) => cursors.lock().insert(tenant, next),
@@ -203,7 +209,8 @@ impl<D: Database> Store for D {
         let mut restored = 0;
         for skip in expiry::steps(&batches) {
             let batches = batches.clone();
-            restored += self.run(Work::Exclusive, move |sql| expiry::restore(sql, &batches, skip)).await?;
+            restored +=
+                self.run(TransactionKind::Exclusive, move |sql| expiry::restore(sql, &batches, skip)).await?;
         }
         Ok(restored)
     }
@@ -211,23 +218,23 @@ impl<D: Database> Store for D {
     async fn remove(&self, removal: Arc<Removal>) -> Result<bool, StoreError> {
         if !removal.is_erasure() {
             // The step needs merged events, and other writers wait for it.
-            self.chores().due.lock().insert(removal.tenant.clone());
+            self.maintenance().due.lock().insert(removal.tenant.clone());
             merge_due(self).await?;
             self.merge(removal.tenant.clone()).await?;
         }
-        self.run(Work::Exclusive, move |sql| removals::step(sql, &removal)).await
+        self.run(TransactionKind::Exclusive, move |sql| removals::step(sql, &removal)).await
     }
 
     async fn finished_removals(&self) -> Result<BTreeSet<String>, StoreError> {
-        self.run(Work::Lookup, removals::finished).await
+        self.run(TransactionKind::Lookup, removals::finished).await
     }
 
     async fn uploads(&self, tenant: Tenant, limit: u32) -> Result<Vec<StoredUpload>, StoreError> {
-        self.run(Work::Query, move |sql| uploads::list(sql, &tenant, limit)).await
+        self.run(TransactionKind::Query, move |sql| uploads::list(sql, &tenant, limit)).await
     }
 
     async fn select(&self, selection: Selection) -> Result<Vec<SelectedEvent>, StoreError> {
-        self.run(Work::Query, move |sql| removals::select(sql, selection)).await
+        self.run(TransactionKind::Query, move |sql| removals::select(sql, selection)).await
     }
 }
 
@@ -235,17 +242,17 @@ impl<D: Database> Store for D {
 mod tests {
     use super::*;
 
-    struct Failing(Chores, StoreError);
+    struct FailingDatabase(MaintenanceState, StoreError);
 
     #[async_trait]
-    impl Database for Failing {
+    impl Database for FailingDatabase {
         const SHARED: bool = true;
 
-        fn chores(&self) -> &Chores {
+        fn maintenance(&self) -> &MaintenanceState {
             &self.0
         }
 
-        async fn run_job(&self, _: Work, _: Job) -> Result<Returned, StoreError> {
+        async fn run_job(&self, _: TransactionKind, _: Job) -> Result<JobOutput, StoreError> {
             Err(self.1.clone())
         }
     }
@@ -257,7 +264,7 @@ mod tests {
             StoreError::OutOfOrder("transaction timeout".into()),
             StoreError::Unavailable("invalid memory alloc request size".into()),
         ] {
-            let database = Failing(Chores::default(), error);
+            let database = FailingDatabase(MaintenanceState::default(), error);
             database.0.due.lock().insert(Tenant::default());
             for _ in 0..4 {
                 assert!(matches!(merge_due(&database).await, Err(StoreError::OutOfOrder(_))));

@@ -11,7 +11,7 @@ pub(super) const DETAILS: &str = "client, metric, CAST(amount AS text), reason, 
 pub(super) const KEY: [&str; 3] = ["tenant", "time_ms", "id"];
 pub(super) const BY_KEY: &str = "WHERE tenant = $1 AND time_ms = $2 AND id = $3";
 
-/// What the store keeps of an event for ever, besides its tenant and id.
+/// The fields of an event that the store keeps for ever, besides its tenant and id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stub {
     pub(super) time_ms: i64,
@@ -48,13 +48,13 @@ impl Stub {
 }
 
 /// A row of `events` or `expired`.
-pub(super) struct Found {
+pub(super) struct EventRow {
     pub(super) stub: Stub,
     /// The event, without its topic and partition.
     pub(super) event: StoredEvent,
 }
 
-impl Found {
+impl EventRow {
     /// Reads [`STUB`] and, unless the event has expired, [`DETAILS`].
     pub(super) fn read(row: &dyn Row, expired: bool) -> Result<Self, StoreError> {
         let stub = Stub::read(row)?;
@@ -80,24 +80,24 @@ impl Found {
             partition: 0,
             offset: stub.offset,
         };
-        Ok(Found { stub, event })
+        Ok(EventRow { stub, event })
     }
 }
 
 /// Tenant and id of an event, with its time if the identity tells it.
-pub(super) type Sought<'a> = (&'a Tenant, Option<i64>, &'a EventId);
+pub(super) type EventKey<'a> = (&'a Tenant, Option<i64>, &'a EventId);
 
 /// The key under which the event of a write is found.
-pub(super) fn sought(write: &Write) -> Sought<'_> {
+pub(super) fn sought(write: &Write) -> EventKey<'_> {
     (&write.tenant, write.is_dated().then(|| write.time_ms()), &write.id)
 }
 
 /// Finds the rows of events. `may_have_expired` tells by tenant and time whether to look in `expired` as well.
 pub(super) fn find(
     sql: &dyn Sql,
-    mut sought: Vec<Sought<'_>>,
+    mut sought: Vec<EventKey<'_>>,
     may_have_expired: impl Fn(&Tenant, i64) -> bool,
-) -> Result<BTreeMap<(Tenant, EventId), Found>, StoreError> {
+) -> Result<BTreeMap<(Tenant, EventId), EventRow>, StoreError> {
     // In storage order.
     sought.sort_unstable();
     let undated = sought.iter().filter(|(_, time_ms, _)| time_ms.is_none());
@@ -117,7 +117,7 @@ pub(super) fn find(
                 || (may_have_expired(tenant, *time_ms) && !found.contains_key(&((*tenant).clone(), **id)))
         });
         let keys: Vec<_> = keys.iter().map(|(tenant, time_ms, id)| values![*tenant, *time_ms, *id]).collect();
-        let rows = collect_each(sql, &select, &keys, |row| Found::read(row, expired))?;
+        let rows = collect_each(sql, &select, &keys, |row| EventRow::read(row, expired))?;
         found.extend(rows.into_iter().map(|row| ((row.event.tenant.clone(), row.event.id), row)));
     }
     Ok(found)
@@ -160,9 +160,9 @@ pub(super) fn insert_undated(
 }
 
 /// Adds topic and partition.
-fn with_sources(sql: &dyn Sql, found: Vec<Found>) -> Result<Vec<StoredEvent>, StoreError> {
+fn with_sources(sql: &dyn Sql, found: Vec<EventRow>) -> Result<Vec<StoredEvent>, StoreError> {
     let sources = if found.is_empty() { BTreeMap::new() } else { sources::all(sql)? };
-    let complete = |Found { stub, event }| {
+    let complete = |EventRow { stub, event }| {
         let row = sources.get(&stub.source).ok_or_else(|| unexpected("an event without a source"))?;
         Ok(StoredEvent { topic: row.topic.clone(), partition: row.source.partition, ..event })
     };
@@ -215,5 +215,5 @@ pub(super) fn list(sql: &dyn Sql, filter: &EventFilter) -> Result<Vec<StoredEven
         "SELECT {STUB}, {DETAILS} FROM events {index} WHERE {conditions} \
          ORDER BY time_ms DESC, id DESC LIMIT $5 OFFSET $6"
     );
-    with_sources(sql, collect(sql, &select, &values, |row| Found::read(row, false))?)
+    with_sources(sql, collect(sql, &select, &values, |row| EventRow::read(row, false))?)
 }

@@ -1,7 +1,7 @@
 //! Moves events from `events` to `expired`, and back.
 //!
-//! Both moves run as [`Work::Exclusive`](super::database::Work::Exclusive), so a transaction that looks for
-//! duplicates finds each event in exactly one of the tables.
+//! Both moves run as [`TransactionKind::Exclusive`](super::database::TransactionKind::Exclusive), so a transaction that
+//! looks for duplicates finds each event in exactly one of the tables.
 
 use super::events::{self, BY_KEY, KEY, STUB, Stub};
 use super::sql::{Sql, Value, collect, collect_each, values};
@@ -33,7 +33,7 @@ pub(super) fn select(
     let sources = sources::all(sql)?;
     let expires = |stub: &Stub| {
         let archived = sources.get(&stub.source).and_then(|row| {
-            Some(expiry.holes.get(&row.source).copied().unwrap_or(0)..*expiry.archived.get(&row.source)?)
+            Some(expiry.gap_ends.get(&row.source).copied().unwrap_or(0)..*expiry.archived.get(&row.source)?)
         });
         stub.status != Status::Failed
             && stub.received_ms < expiry.before_ms

@@ -10,7 +10,7 @@
 //! Invariants: a source's next offset and everything before it change in one transaction, so no record counts
 //! twice, whichever gateway writes it again. An event has one row, which shrinks to its identity when it expires.
 //! At every commit, the aggregates are those of all processed events. A range that cuts through a minute is
-//! answered exactly from rows, or refused if these have expired. Every key of a tenant's data includes the tenant.
+//! served exactly from rows, or refused if these have expired. Every key of a tenant's data includes the tenant.
 //!
 //! The stores open their own files and sockets, and bypass `storage::disk` and `storage::worker`: SQLite does its own
 //! I/O and blocks, and adding up aggregates takes long. This is safe because they hold only derived state and never

@@ -1,13 +1,13 @@
-//! Questions to a store, and their responses.
+//! Queries of a store, and their results.
 
 use super::{Amount, Bucket, EventId, Sketch, Source, Status, Tenant};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Maximum number of groups in one answer, which bounds its memory.
+/// Maximum number of groups in one response, which bounds its memory.
 pub const MAX_GROUPS: usize = 20_000;
 
-/// Maximum number of points in one answer: groups times intervals.
+/// Maximum number of points in one response: groups times intervals.
 pub const MAX_POINTS: usize = 100_000;
 
 /// An event as queries return it.
@@ -165,7 +165,7 @@ pub struct Expiry {
     /// Only events whose first record is below this offset of its source. Nothing expires in other sources.
     pub archived: BTreeMap<Source, i64>,
     /// Nothing expires below these offsets, because the archive may lack the records.
-    pub holes: BTreeMap<Source, i64>,
+    pub gap_ends: BTreeMap<Source, i64>,
     /// Ranges of event time in which nothing expires.
     pub except: Vec<Range<i64>>,
 }

@@ -1,7 +1,7 @@
 //! The table `removals`, and the steps that carry a [`Removal`] out.
 //!
 //! Every write skips the records that a row of this table covers, so gateways that share a store need not learn of a
-//! removal at the same time. Steps run as [`Work::Exclusive`](super::database::Work::Exclusive).
+//! removal at the same time. Steps run as [`TransactionKind::Exclusive`](super::database::TransactionKind::Exclusive).
 //!
 //! Records after the cut may have been erased with the others, or taken for duplicates of removed events. So the last
 //! step moves the sources back to the cut.
@@ -11,7 +11,7 @@ use super::sql::{Sql, Value, collect, collect_each, unexpected, values};
 use super::tenants::Change;
 use super::time_range::Level;
 use super::*;
-use crate::removal::{Place, Removals};
+use crate::removal::{RecordPosition, Removals};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 
@@ -167,7 +167,7 @@ fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) 
     found.retain(|row| {
         let Stub { source, offset, received_ms: timestamp_ms, .. } = row.stub;
         sources.get(&source).is_some_and(|of| {
-            removal.cut.covers(Place { topic: &of.topic, source: of.source, offset, timestamp_ms })
+            removal.cut.covers(RecordPosition { topic: &of.topic, source: of.source, offset, timestamp_ms })
         })
     });
     let Some(taken) = take_out(sql, tenant, &found)? else {
@@ -182,7 +182,7 @@ fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) 
 pub(super) fn take_out(
     sql: &dyn Sql,
     tenant: &Tenant,
-    found: &[events::Found],
+    found: &[events::EventRow],
 ) -> Result<Option<usize>, StoreError> {
     let counted: Vec<&StoredEvent> =
         found.iter().map(|row| &row.event).filter(|event| event.status == Status::Processed).collect();

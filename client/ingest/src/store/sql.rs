@@ -1,4 +1,4 @@
-//! What the shared logic needs from a database: statements inside one transaction.
+//! The interface between the shared logic and a database: statements inside one transaction.
 //!
 //! Statements are written once, in the SQL that SQLite and PostgreSQL have in common, with placeholders `$1`,
 //! `$2` and so on. Calls block, so they run on threads of the store and never on the runtime.

@@ -3,8 +3,8 @@
 //! No index finds events by their offsets, so all rows are read, a page at a time. Writers wait only while events
 //! are taken out.
 
-use super::database::{Database, Work};
-use super::events::{self, Found, STUB, Stub};
+use super::database::{Database, TransactionKind};
+use super::events::{self, EventRow, STUB, Stub};
 use super::expiry::{Key, after};
 use super::sql::{Sql, collect, values};
 use super::time_range::Level;
@@ -37,7 +37,7 @@ pub(super) async fn drop_events(
     source: Source,
     offsets: Range<i64>,
 ) -> Result<usize, StoreError> {
-    let known = database.run(Work::Lookup, sources::all).await?;
+    let known = database.run(TransactionKind::Lookup, sources::all).await?;
     let Some(row) = known.into_values().find(|row| row.source == source) else { return Ok(0) };
     let tail = Tail { source: row.number, start: offsets.start, end: offsets.end };
     let mut remaining = 0;
@@ -45,12 +45,13 @@ pub(super) async fn drop_events(
     for table in ["events", "expired"] {
         let mut cursor = None;
         loop {
-            let page = database.run(Work::Query, move |sql| tail.page(sql, table, cursor)).await?;
+            let page = database.run(TransactionKind::Query, move |sql| tail.page(sql, table, cursor)).await?;
             for (tenant, keys) in page.keys {
                 remaining += loop {
                     let tenant = tenant.clone();
                     let keys = keys.clone();
-                    let step = database.run(Work::Exclusive, move |sql| tail.step(sql, &tenant, &keys));
+                    let step =
+                        database.run(TransactionKind::Exclusive, move |sql| tail.step(sql, &tenant, &keys));
                     if let Some(kept) = step.await? {
                         break kept;
                     }
@@ -96,7 +97,7 @@ impl Tail {
         }
         sql.lock_rollups(tenant, true)?;
         let sought = keys.iter().map(|(time_ms, id)| (tenant, Some(*time_ms), id)).collect();
-        let mut found: Vec<Found> = events::find(sql, sought, |_, _| true)?.into_values().collect();
+        let mut found: Vec<EventRow> = events::find(sql, sought, |_, _| true)?.into_values().collect();
         found.retain(|row| self.has(&row.stub));
         let all = found.len();
         let expired: BTreeSet<i64> =

@@ -5,7 +5,7 @@
 //! would; older stores never dropped a row, so this gives the same sums. A step is a transaction, so an
 //! interrupted upgrade continues where it stopped. The store is not used until the last step is done.
 
-use super::events::{DETAILS, Found};
+use super::events::{DETAILS, EventRow};
 use super::expiry::{Key, after};
 use super::plan::Plan;
 use super::sql::{Sql, collect, unexpected, values};
@@ -24,7 +24,7 @@ DROP TABLE old_totals;
 UPDATE totals SET upgrading = 1;
 ";
 
-/// How far this process has come.
+/// The progress of the upgrade in this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// The last event that was moved. It only saves skipping deleted rows.
@@ -47,7 +47,7 @@ pub(super) fn step(sql: &dyn Sql, progress: Progress, size: usize) -> Result<Opt
          WHERE (time_ms, id) > ($1, $2) ORDER BY time_ms, id LIMIT {size}"
     );
     let old = collect(sql, &select, &after(progress.cursor.as_ref()), |row| {
-        let Found { stub, event } = Found::read(row, false)?;
+        let EventRow { stub, event } = EventRow::read(row, false)?;
         Ok((stub, as_write(event).ok_or_else(|| unexpected("an incomplete event"))?))
     })?;
     let Some(last) = old.last().map(|(stub, write)| (stub.time_ms, write.id)) else {

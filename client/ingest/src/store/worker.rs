@@ -13,13 +13,13 @@ use tokio::sync::{mpsc, oneshot};
 const QUEUE: usize = 64;
 
 /// Runs `job` on a new thread and returns its result.
-pub(super) async fn run_aside<T: Send + 'static>(
+pub(super) async fn run_on_thread<T: Send + 'static>(
     name: &str,
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let (response, answered) = oneshot::channel();
-    spawn(name, Box::new(move || _ = response.send(job())))?;
-    answered.await.map_err(|_| StoreError::Unavailable(format!("{name} panicked")))?
+    let (sender, receiver) = oneshot::channel();
+    spawn(name, Box::new(move || _ = sender.send(job())))?;
+    receiver.await.map_err(|_| StoreError::Unavailable(format!("{name} panicked")))?
 }
 
 fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> Result<(), StoreError> {
@@ -67,11 +67,11 @@ impl Worker {
         &self,
         job: impl FnOnce(&mut Connection) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (response, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move |connection| {
             // Skip the job if its caller has stopped waiting.
-            if !response.is_closed() {
-                let _ = response.send(job(connection));
+            if !sender.is_closed() {
+                let _ = sender.send(job(connection));
             }
         });
         let all = async {
@@ -79,7 +79,7 @@ impl Worker {
                 .send(job)
                 .await
                 .map_err(|_| StoreError::Unavailable("the store thread has ended".into()))?;
-            answered.await.map_err(|_| StoreError::Unavailable("the call panicked".into()))?
+            receiver.await.map_err(|_| StoreError::Unavailable("the call panicked".into()))?
         };
         tokio::time::timeout(self.deadline, all).await.unwrap_or(Err(StoreError::Late(self.deadline)))
     }

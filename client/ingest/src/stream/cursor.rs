@@ -31,7 +31,7 @@ pub(super) struct Seal {
 
 /// Why an id has no position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unopened {
+pub(super) enum CursorError {
     /// No gateway has written it.
     Invalid,
     /// It belongs to a topic that was deleted, or to another cluster.
@@ -63,25 +63,25 @@ impl Seal {
     }
 
     /// The positions of an id.
-    pub(super) fn open(&self, id: &str) -> Result<Vec<Position>, Unopened> {
-        let mut bytes = URL_SAFE_NO_PAD.decode(id).map_err(|_| Unopened::Invalid)?;
+    pub(super) fn open(&self, id: &str) -> Result<Vec<Position>, CursorError> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(id).map_err(|_| CursorError::Invalid)?;
         let positions = bytes.len().checked_sub(HEAD + NONCE_LEN + AES_256_GCM_SIV.tag_len());
         if positions.is_none_or(|length| length % POSITION != 0) || bytes[0] != VERSION {
-            return Err(Unopened::Invalid);
+            return Err(CursorError::Invalid);
         }
         let (head, rest) = bytes.split_at_mut(HEAD);
         if *head != self.head {
-            return Err(Unopened::OtherTopic);
+            return Err(CursorError::OtherTopic);
         }
         let (nonce, sealed) = rest.split_at_mut(NONCE_LEN);
-        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| Unopened::Invalid)?;
+        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| CursorError::Invalid)?;
         let plain =
-            self.key.open_in_place(nonce, Aad::from(self.head), sealed).map_err(|_| Unopened::Invalid)?;
+            self.key.open_in_place(nonce, Aad::from(self.head), sealed).map_err(|_| CursorError::Invalid)?;
         let position = |bytes: &[u8]| {
             let next = i64::from_be_bytes(*bytes.first_chunk()?);
             (next >= 0).then_some(Position { next, epoch: i32::from_be_bytes(*bytes.last_chunk()?) })
         };
-        plain.chunks(POSITION).map(position).collect::<Option<_>>().ok_or(Unopened::Invalid)
+        plain.chunks(POSITION).map(position).collect::<Option<_>>().ok_or(CursorError::Invalid)
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(Seal::new([1; 16]).open(&id), Ok(far.to_vec()));
         assert_ne!(id, again);
         assert_eq!(id.len(), near.len());
-        assert_eq!(Seal::new([2; 16]).open(&id), Err(Unopened::OtherTopic));
+        assert_eq!(Seal::new([2; 16]).open(&id), Err(CursorError::OtherTopic));
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
         for at in 0..id.len() {
             let other = if &id[at..=at] == "A" { "B" } else { "A" };
             assert!(seal.open(&format!("{}{other}{}", &id[..at], &id[at + 1..])).is_err(), "{at}");
-            assert_eq!(seal.open(&id[..at]), Err(Unopened::Invalid), "{at}");
+            assert_eq!(seal.open(&id[..at]), Err(CursorError::Invalid), "{at}");
         }
     }
 }

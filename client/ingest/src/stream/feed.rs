@@ -30,7 +30,7 @@ const MAX_PAGE_AGE: Duration = Duration::from_secs(2);
 
 /// The topic of events, and the store's next offset in each of its partitions.
 #[derive(Clone, Debug)]
-pub(super) struct Sample {
+pub(super) struct OffsetSample {
     pub(super) topic_id: [u8; 16],
     pub(super) ends: Vec<i64>,
 }
@@ -54,19 +54,19 @@ pub(super) struct Entry {
 }
 
 /// Why a page was not read.
-pub(super) enum Unread {
+pub(super) enum PageError {
     /// The log now starts at this later offset.
     Deleted(i64),
     /// Another attempt may work.
     Failed(String),
 }
 
-fn failed(error: impl ToString) -> Unread {
-    Unread::Failed(error.to_string())
+fn failed(error: impl ToString) -> PageError {
+    PageError::Failed(error.to_string())
 }
 
 /// A page that has been read, or is being read.
-struct Kept {
+struct CachedPage {
     source: Source,
     from: i64,
     since: Instant,
@@ -74,8 +74,8 @@ struct Kept {
 }
 
 #[derive(Default)]
-struct Samples {
-    last: Option<Sample>,
+struct SampleCache {
+    last: Option<OffsetSample>,
     taken: Option<Instant>,
     topic_seen: Option<Instant>,
 }
@@ -83,9 +83,9 @@ struct Samples {
 /// The part of reading that streams share.
 #[derive(Default)]
 pub(super) struct Feed {
-    samples: tokio::sync::Mutex<Samples>,
+    samples: tokio::sync::Mutex<SampleCache>,
     /// The oldest first.
-    pages: Mutex<VecDeque<Kept>>,
+    pages: Mutex<VecDeque<CachedPage>>,
 }
 
 fn open_store(ingest: &Ingest) -> Option<Arc<dyn Store>> {
@@ -95,14 +95,15 @@ fn open_store(ingest: &Ingest) -> Option<Arc<dyn Store>> {
     }
 }
 
-impl Sample {
+impl OffsetSample {
     /// Looks up the topic; `None` if it does not exist. The offsets are all 0.
-    pub(super) async fn of_topic(ingest: &Ingest) -> Result<Option<Sample>, String> {
+    pub(super) async fn of_topic(ingest: &Ingest) -> Result<Option<OffsetSample>, String> {
         let admin = ingest.client.admin();
         match tokio::time::timeout(CLUSTER_TIMEOUT, admin.describe_topic(EVENTS)).await {
-            Ok(Ok(topic)) => {
-                Ok(Some(Sample { topic_id: *topic.id.0.as_bytes(), ends: vec![0; topic.partitions.len()] }))
-            }
+            Ok(Ok(topic)) => Ok(Some(OffsetSample {
+                topic_id: *topic.id.0.as_bytes(),
+                ends: vec![0; topic.partitions.len()],
+            })),
             Ok(Err(error)) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => Ok(None),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("the cluster did not respond within {CLUSTER_TIMEOUT:?}")),
@@ -117,16 +118,16 @@ impl Sample {
 impl Feed {
     /// The latest sample, if it knows the topic as it was at `since` or later. An older one could lead a stream back
     /// to a deleted topic.
-    pub(super) async fn sample(&self, ingest: &Ingest, since: Instant) -> Option<Sample> {
+    pub(super) async fn sample(&self, ingest: &Ingest, since: Instant) -> Option<OffsetSample> {
         let store = open_store(ingest)?;
         let mut samples = self.samples.lock().await;
         let now = Instant::now();
         if samples.topic_seen.is_none_or(|seen| seen < since || now >= seen + TOPIC_INTERVAL) {
-            match Sample::of_topic(ingest).await {
-                Ok(found) => *samples = Samples { last: found, taken: None, topic_seen: Some(now) },
+            match OffsetSample::of_topic(ingest).await {
+                Ok(found) => *samples = SampleCache { last: found, taken: None, topic_seen: Some(now) },
                 Err(error) => {
                     tracing::debug!(error, "event streams could not look up their topic");
-                    *samples = Samples { topic_seen: Some(Instant::now()), ..Samples::default() };
+                    *samples = SampleCache { topic_seen: Some(Instant::now()), ..SampleCache::default() };
                 }
             }
         }
@@ -137,7 +138,7 @@ impl Feed {
                 tracing::debug!(%error, "event streams could not read the offsets of the store");
             }
             let known = ingest.progress.known();
-            if let Some(Sample { topic_id, ends }) = &mut samples.last {
+            if let Some(OffsetSample { topic_id, ends }) = &mut samples.last {
                 for (partition, end) in (0..).zip(ends) {
                     *end = known.get(&(*topic_id, partition)).copied().unwrap_or(0);
                 }
@@ -153,7 +154,7 @@ impl Feed {
         ingest: &Ingest,
         source: Source,
         offsets: Range<i64>,
-    ) -> Result<Arc<Page>, Unread> {
+    ) -> Result<Arc<Page>, PageError> {
         let cell = self.cell(source, offsets.start);
         let page = cell.get_or_try_init(|| Page::read(ingest, source, offsets));
         let page = tokio::time::timeout(CLUSTER_TIMEOUT, page).await.map_err(failed)?;
@@ -162,7 +163,7 @@ impl Feed {
 
     fn cell(&self, source: Source, from: i64) -> Arc<OnceCell<Arc<Page>>> {
         let mut pages = self.pages.lock();
-        let bytes_of = |kept: &Kept| kept.page.get().map_or(0, |page| page.bytes);
+        let bytes_of = |cached: &CachedPage| cached.page.get().map_or(0, |page| page.bytes);
         let mut bytes: usize = pages.iter().map(bytes_of).sum();
         while let Some(oldest) = pages.front()
             && (pages.len() >= MAX_PAGES || bytes > MAX_PAGES_BYTES || oldest.since.elapsed() > MAX_PAGE_AGE)
@@ -170,13 +171,14 @@ impl Feed {
             bytes = bytes.saturating_sub(bytes_of(oldest));
             pages.pop_front();
         }
-        let covers =
-            |kept: &Kept| kept.page.get().map_or(kept.from == from, |page| page.offsets.contains(&from));
-        if let Some(kept) = pages.iter().rev().find(|kept| kept.source == source && covers(kept)) {
-            return kept.page.clone();
+        let covers = |cached: &CachedPage| {
+            cached.page.get().map_or(cached.from == from, |page| page.offsets.contains(&from))
+        };
+        if let Some(cached) = pages.iter().rev().find(|cached| cached.source == source && covers(cached)) {
+            return cached.page.clone();
         }
         let page = Arc::new(OnceCell::new());
-        pages.push_back(Kept { source, from, since: Instant::now(), page: page.clone() });
+        pages.push_back(CachedPage { source, from, since: Instant::now(), page: page.clone() });
         page
     }
 
@@ -187,7 +189,7 @@ impl Feed {
 }
 
 impl Page {
-    async fn read(ingest: &Ingest, source: Source, offsets: Range<i64>) -> Result<Arc<Page>, Unread> {
+    async fn read(ingest: &Ingest, source: Source, offsets: Range<i64>) -> Result<Arc<Page>, PageError> {
         let partition = TopicPartition::new(EVENTS, source.partition);
         let read = ingest.client.read(&partition, OffsetSpec::Offset(offsets.start), PAGE).await;
         // The client reads by name.
@@ -196,7 +198,7 @@ impl Page {
         }
         let read = read.map_err(|error| match error.kind() {
             ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > offsets.start => {
-                Unread::Deleted(*log_start_offset)
+                PageError::Deleted(*log_start_offset)
             }
             _ => failed(error),
         })?;
@@ -226,7 +228,7 @@ impl Page {
     }
 
     /// Sets [`Entry::is_counted`] in entries of this page.
-    pub(super) async fn decide(&self, ingest: &Ingest, entries: &[&Entry]) -> Result<(), Unread> {
+    pub(super) async fn decide(&self, ingest: &Ingest, entries: &[&Entry]) -> Result<(), PageError> {
         let _alone = self.deciding.lock().await;
         let open: Vec<&Entry> =
             entries.iter().copied().filter(|entry| entry.is_counted.get().is_none()).collect();

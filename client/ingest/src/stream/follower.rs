@@ -3,8 +3,8 @@
 //! Invariant: the id of a message is the position behind that message. Everything before the position has been sent,
 //! does not match the filter, or was announced as a [gap](Message::Gap).
 
-use super::cursor::{BEFORE_TOPIC, Seal, Unopened};
-use super::feed::{CLUSTER_TIMEOUT, Entry, Page, SAMPLE_INTERVAL, Sample, Unread};
+use super::cursor::{BEFORE_TOPIC, CursorError, Seal};
+use super::feed::{CLUSTER_TIMEOUT, Entry, OffsetSample, Page, PageError, SAMPLE_INTERVAL};
 use crate::pipeline::Ingest;
 use crate::record::EVENTS;
 use crate::store::{Position, Source, Status, Store, StoredEvent, Verdict, Write};
@@ -52,10 +52,10 @@ const TRUNCATED: Message = Message::Gap {
 
 /// Why a stream cannot begin.
 #[derive(Debug)]
-pub(crate) enum Unstarted {
+pub(crate) enum StartError {
     /// No gateway has written this id.
     InvalidId,
-    /// The cluster or the store did not answer.
+    /// The cluster or the store did not respond.
     Unavailable(String),
 }
 
@@ -101,9 +101,9 @@ impl Follower {
         store: Option<&dyn Store>,
         filter: Filter,
         from: Option<&str>,
-    ) -> Result<Follower, Unstarted> {
+    ) -> Result<Follower, StartError> {
         let began = Instant::now();
-        let sample = Sample::of_topic(&ingest).await.map_err(Unstarted::Unavailable)?;
+        let sample = OffsetSample::of_topic(&ingest).await.map_err(StartError::Unavailable)?;
         if sample.is_none() && store.is_some() {
             return Err(unavailable(format!("the topic {EVENTS} is being created again")));
         }
@@ -116,8 +116,8 @@ impl Follower {
             // Without a topic, every id is of another one.
             (Some(id), _) => match Seal::new(sample.as_ref().map_or([0; 16], |now| now.topic_id)).open(id) {
                 Ok(positions) => positions,
-                Err(Unopened::Invalid) => return Err(Unstarted::InvalidId),
-                Err(Unopened::OtherTopic) => {
+                Err(CursorError::Invalid) => return Err(StartError::InvalidId),
+                Err(CursorError::OtherTopic) => {
                     lost_id = Some(id.to_owned());
                     Vec::new()
                 }
@@ -197,7 +197,7 @@ impl Follower {
     }
 
     /// Follows a topic that has been created, or has gained partitions.
-    fn adopt(&mut self, sample: &Sample) {
+    fn adopt(&mut self, sample: &OffsetSample) {
         if self.topic.as_ref().is_none_or(|(id, _)| *id != sample.topic_id) {
             self.lost_id = self.topic.is_some().then(|| self.id());
             self.topic = Some((sample.topic_id, Seal::new(sample.topic_id)));
@@ -207,20 +207,24 @@ impl Follower {
     }
 
     /// The steps through the next page of a partition, each with a time of arrival.
-    async fn steps_in(&self, sample: &Sample, partition: usize) -> Vec<(i64, Step)> {
+    async fn steps_in(&self, sample: &OffsetSample, partition: usize) -> Vec<(i64, Step)> {
         match self.try_steps_in(sample, partition).await {
             Ok(steps) => steps,
-            Err(Unread::Deleted(next)) => {
+            Err(PageError::Deleted(next)) => {
                 vec![(i64::MIN, Step::Move(partition, Position { next, epoch: -1 }, Some(DELETED)))]
             }
-            Err(Unread::Failed(error)) => {
+            Err(PageError::Failed(error)) => {
                 tracing::debug!(partition, error, "an event stream could not read; retrying");
                 Vec::new()
             }
         }
     }
 
-    async fn try_steps_in(&self, sample: &Sample, partition: usize) -> Result<Vec<(i64, Step)>, Unread> {
+    async fn try_steps_in(
+        &self,
+        sample: &OffsetSample,
+        partition: usize,
+    ) -> Result<Vec<(i64, Step)>, PageError> {
         let ingest = &*self.ingest;
         let at = self.positions[partition];
         let page = ingest
@@ -253,7 +257,7 @@ impl Follower {
     }
 
     /// Whether the record before a position is now that of a later leader than the one that this stream has seen.
-    async fn was_replaced(&self, partition: usize, at: Position) -> Result<bool, Unread> {
+    async fn was_replaced(&self, partition: usize, at: Position) -> Result<bool, PageError> {
         if at.epoch < 0 || at.next == 0 {
             return Ok(false);
         }
@@ -267,8 +271,8 @@ impl Follower {
                 .is_some_and(|last| last.offset < at.next && last.leader_epoch > at.epoch)),
             // The log starts at the position.
             Ok(Err(error)) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(false),
-            Ok(Err(error)) => Err(Unread::Failed(error.to_string())),
-            Err(late) => Err(Unread::Failed(late.to_string())),
+            Ok(Err(error)) => Err(PageError::Failed(error.to_string())),
+            Err(late) => Err(PageError::Failed(late.to_string())),
         }
     }
 }
@@ -298,19 +302,19 @@ fn event(source: Source, write: &Write) -> Option<Message> {
     })))
 }
 
-fn unavailable(error: impl ToString) -> Unstarted {
-    Unstarted::Unavailable(error.to_string())
+fn unavailable(error: impl ToString) -> StartError {
+    StartError::Unavailable(error.to_string())
 }
 
 /// The positions of the store.
-async fn newest(store: Option<&dyn Store>, sample: &Sample) -> Result<Vec<Position>, Unstarted> {
+async fn newest(store: Option<&dyn Store>, sample: &OffsetSample) -> Result<Vec<Position>, StartError> {
     let Some(store) = store else { return Ok(Vec::new()) };
     let known = store.positions().await.map_err(unavailable)?;
     Ok((0..sample.ends.len()).map(|at| known.get(&sample.source(at)).copied().unwrap_or_default()).collect())
 }
 
 /// The log start offsets.
-async fn oldest(ingest: &Ingest, sample: &Sample) -> Result<Vec<Position>, Unstarted> {
+async fn oldest(ingest: &Ingest, sample: &OffsetSample) -> Result<Vec<Position>, StartError> {
     let partitions =
         (0..sample.ends.len()).map(|at| (TopicPartition::new(EVENTS, at as i32), OffsetSpec::Earliest));
     let admin = ingest.client.admin();

@@ -14,7 +14,7 @@ mod cursor;
 mod feed;
 mod follower;
 
-pub(crate) use follower::{Filter, Follower, Message, Unstarted};
+pub(crate) use follower::{Filter, Follower, Message, StartError};
 
 use crate::tenant::Tenant;
 use feed::Feed;
@@ -40,14 +40,14 @@ pub(crate) struct Streams {
     pub(crate) closing: CancellationToken,
 }
 
-/// The place of one stream among the permitted number.
+/// One of the permitted number of streams.
 pub(crate) struct Slot {
     streams: Arc<Streams>,
     owner: Owner,
 }
 
 impl Streams {
-    /// Takes a place, unless the gateway or the tenant has none left.
+    /// Takes a slot, unless the gateway or the tenant has none left.
     pub(crate) fn admit(self: &Arc<Self>, tenant: &Tenant, is_operator: bool) -> Option<Slot> {
         let owner = (tenant.clone(), is_operator);
         let mut open = self.open.lock();

@@ -72,8 +72,8 @@ struct Account {
 
 impl Account {
     /// Forgets counts of the future, which there are after the clock was set back.
-    fn rewind(&mut self, now_ms: i64) {
-        for window in self.windows.iter_mut().filter(|window| window.start_ms > now_ms) {
+    fn rewind(&mut self, wall_ms: i64) {
+        for window in self.windows.iter_mut().filter(|window| window.start_ms > wall_ms) {
             *window = Window::default();
         }
     }
@@ -104,7 +104,7 @@ impl Ledger {
         &mut self,
         rules: &TenantRules,
         request: &Counts,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<(), Refusal> {
         let mut tenants = self.0.len() - usize::from(self.0.contains_key(&Tenant::default()));
         for (tenant, &events) in request {
@@ -118,26 +118,26 @@ impl Ledger {
                 }
             }
             if let Some(account) = self.0.get_mut(tenant) {
-                account.rewind(now_ms);
+                account.rewind(wall_ms);
             }
             let quota = rules.quota_of(tenant);
             // The day comes first, because its wait is the longer one.
             for (period, limit) in [(Period::Day, quota.per_day), (Period::Minute, quota.per_minute)] {
                 let Some(limit) = limit else { continue };
-                let used = self.0.get_mut(tenant).and_then(|account| account.used(period, now_ms).copied());
+                let used = self.0.get_mut(tenant).and_then(|account| account.used(period, wall_ms).copied());
                 let tenant = tenant.clone();
                 let used = used.unwrap_or(0);
                 if events > limit && limit > 0 {
                     return Err(Refusal::NeverFits { tenant, events, limit, period });
                 }
                 if used.saturating_add(events) > limit {
-                    let wait = Duration::from_millis(period.around(now_ms).end.abs_diff(now_ms));
+                    let wait = Duration::from_millis(period.around(wall_ms).end.abs_diff(wall_ms));
                     return Err(Refusal::Exceeded { tenant, events, used, limit, period, wait });
                 }
             }
         }
         for (tenant, events) in request {
-            self.update(tenant, now_ms, |used| used + events);
+            self.update(tenant, wall_ms, |used| used + events);
         }
         Ok(())
     }
@@ -199,7 +199,7 @@ mod tests {
     fn a_request_is_counted_whole_or_not_at_all() {
         let rules = toml::from_str("field = 'org'\nquota = { per_minute = 10, per_day = 15 }").unwrap();
         let mut ledger = Ledger::default();
-        let mut admit = |of: &[(&str, u64)], now_ms| ledger.admit(&rules, &counts(of), now_ms);
+        let mut admit = |of: &[(&str, u64)], wall_ms| ledger.admit(&rules, &counts(of), wall_ms);
         admit(&[("b", 8)], 1_000).unwrap();
         assert_eq!(wait_s(admit(&[("a", 10), ("b", 3)], 20_000)), 40);
         admit(&[("a", 10), ("b", 2)], 59_999).unwrap();

@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
-/// The name of a topic that need not exist. A right to it is a right to the events of the caller's own tenant.
+/// The name of a topic that need not exist. A permission on it covers the events of the caller's own tenant.
 pub const OWN_EVENTS: &str = "ingest.tenant";
 
 /// Name of the tenant that owns all events that have no other.

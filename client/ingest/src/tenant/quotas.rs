@@ -1,7 +1,7 @@
 //! Admission of events: keeps the [`Ledger`] in step with the store, which has the events of all gateways.
 //!
 //! One request a second reads the store, and only if its tenant has a quota or is new. The others do not wait for it
-//! unless the figures are stale. While the store does not answer, the gateway's own count holds alone.
+//! unless the figures are stale. While the store does not respond, the gateway's own count holds alone.
 
 use super::ledger::{Counts, Ledger, Period, Refusal};
 use super::{Tenant, TenantRules};
@@ -62,8 +62,8 @@ impl Quotas {
         }
         let mut ledger = self.ledger.lock();
         // Read under the lock, so that requests are counted in the order of their times.
-        let now_ms = clock();
-        ledger.admit(rules, &request, now_ms).map(|()| now_ms)
+        let wall_ms = clock();
+        ledger.admit(rules, &request, wall_ms).map(|()| wall_ms)
     }
 
     /// Takes back an event that was admitted at `admitted_ms` and not written. `is_resent` is true if the log had it.
@@ -87,7 +87,7 @@ impl Quotas {
         *read = Some(Instant::now());
     }
 
-    async fn refresh_usage(&self, store: &dyn Store, now_ms: i64) {
+    async fn refresh_usage(&self, store: &dyn Store, wall_ms: i64) {
         let is_newer_than = |age| self.usage_read.lock().is_some_and(|read| read.elapsed() < age);
         let mut earlier = match self.earlier.try_lock() {
             Ok(earlier) => earlier,
@@ -97,7 +97,7 @@ impl Quotas {
         if is_newer_than(FRESH) {
             return;
         }
-        let read = timeout(READ_TIMEOUT, self.read_usage(store, &mut earlier, now_ms)).await;
+        let read = timeout(READ_TIMEOUT, self.read_usage(store, &mut earlier, wall_ms)).await;
         if let Err(error) = read.unwrap_or(Err(StoreError::Late(READ_TIMEOUT))) {
             tracing::debug!(%error, "the use of the tenants' quotas at other gateways is unknown");
         }
@@ -108,24 +108,24 @@ impl Quotas {
         &self,
         store: &dyn Store,
         earlier: &mut Option<EarlierToday>,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<(), StoreError> {
-        let minute = Period::Minute.around(now_ms);
+        let minute = Period::Minute.around(wall_ms);
         let mut counts = arrivals(store, minute.clone()).await?;
-        self.ledger.lock().observe(Period::Minute, now_ms, &counts);
+        self.ledger.lock().observe(Period::Minute, wall_ms, &counts);
         let known =
             earlier.take().filter(|known| known.until_ms == minute.start && known.read.elapsed() < STALE);
         let known = match known {
             Some(known) => known,
             None => {
-                let counts = arrivals(store, Period::Day.around(now_ms).start..minute.start).await?;
+                let counts = arrivals(store, Period::Day.around(wall_ms).start..minute.start).await?;
                 EarlierToday { until_ms: minute.start, read: Instant::now(), counts }
             }
         };
         for (tenant, count) in &earlier.insert(known).counts {
             *counts.entry(tenant.clone()).or_default() += count;
         }
-        self.ledger.lock().observe(Period::Day, now_ms, &counts);
+        self.ledger.lock().observe(Period::Day, wall_ms, &counts);
         Ok(())
     }
 }

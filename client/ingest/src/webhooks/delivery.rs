@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  feed ─► attempt ─ 2xx ─► done
-//!           ▲   └─ failure ─► outbox: pending ─ last attempt ─► outbox: dead end
+//!           ▲   └─ failure ─► outbox: pending ─ last attempt ─► outbox: dead-letter queue
 //!           └───── when due ─────┘    ▲──────── a user retries ───────┘
 //! ```
 //!
@@ -10,7 +10,7 @@
 //! message is sent at least once, and one that fails does not hold up the next. Two gateways that deliver at the same
 //! time only cause duplicates.
 
-use super::feed::{Feed, Place};
+use super::feed::{Feed, RecordPosition};
 use super::message::Message;
 use super::metrics::Attempts;
 use super::outbox::{
@@ -50,15 +50,15 @@ pub(super) struct Webhook {
 /// A message to be sent.
 enum Job {
     /// From the feed.
-    New(Message, Place),
+    New(Message, RecordPosition),
     /// From the outbox.
     Pending(String, Undelivered),
 }
 
 /// A job whose outcome is durable.
-struct Finished {
+struct FinishedJob {
     id: String,
-    place: Option<Place>,
+    position: Option<RecordPosition>,
     /// `None` if the receiver was not called.
     result: Option<Result<(), Failure>>,
 }
@@ -68,24 +68,24 @@ impl Webhook {
         &self.ingest.webhooks.outbox
     }
 
-    async fn attempt(self: Arc<Self>, job: Job) -> Result<Finished, Error> {
+    async fn attempt(self: Arc<Self>, job: Job) -> Result<FinishedJob, Error> {
         let name = &self.rule.name;
         let client = &self.ingest.client;
         let mut records = Vec::new();
         let finished = match job {
-            Job::New(message, place) => {
+            Job::New(message, position) => {
                 let result = self.sender.send(&message.id, message.body.clone(), client.now_ms()).await;
                 if let Err(failure) = &result {
                     let state = self.fail(Undelivered::new(&message), failure, &mut records);
                     records.extend(add_message(name, &message, &state));
                 }
-                Finished { id: message.id, place: Some(place), result: Some(result) }
+                FinishedJob { id: message.id, position: Some(position), result: Some(result) }
             }
             // The receiver now belongs to another tenant, and must not get this message.
             Job::Pending(id, state) if !self.rule.covers(&state.tenant) => {
                 let error = Some("the webhook no longer reports on this tenant".to_owned());
                 records.push(Key::Message(&id).set(name, &Undelivered { error, due_ms: None, ..state }));
-                Finished { id, place: None, result: None }
+                FinishedJob { id, position: None, result: None }
             }
             Job::Pending(id, state) => {
                 let result = match self.outbox().body(name, &id).await? {
@@ -98,7 +98,7 @@ impl Webhook {
                 } else {
                     records.extend(remove_message(name, &id));
                 }
-                Finished { id, place: None, result }
+                FinishedJob { id, position: None, result }
             }
         };
         self.outbox().write(records).await.map(|()| finished)
@@ -123,7 +123,7 @@ pub(super) struct Delivery<'a> {
     webhook: &'a Arc<Webhook>,
     feed: Feed<'a>,
     throttle: Throttle,
-    jobs: JoinSet<Result<Finished, Error>>,
+    jobs: JoinSet<Result<FinishedJob, Error>>,
     /// Ids of the messages in `jobs`.
     running: BTreeSet<String>,
     progress: Progress,
@@ -194,32 +194,32 @@ impl<'a> Delivery<'a> {
     /// A message of the outbox that is due, or else a new one if the outbox has room for its failure.
     fn next_job(&mut self) -> Option<Job> {
         let Webhook { ingest, rule, .. } = &**self.webhook;
-        let now_ms = ingest.client.now_ms();
+        let wall_ms = ingest.client.now_ms();
         self.webhook.outbox().inspect(&rule.name, |state| {
             if state.is_gone(rule) {
                 return None;
             }
-            let mut due = state.pending.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
+            let mut due = state.pending.iter().take_while(|(due_ms, _)| *due_ms <= wall_ms);
             if let Some((_, id)) = due.find(|(_, id)| !self.running.contains(id)) {
                 return Some(Job::Pending(id.clone(), state.messages.get(id)?.clone()));
             }
             while state.pending.len() + self.running.len() < MAX_PENDING {
-                let (message, place) = self.feed.take()?;
+                let (message, position) = self.feed.take()?;
                 // A second record of an event. The first one holds the cursor until its message is safe.
                 if state.messages.contains_key(&message.id) || self.running.contains(&message.id) {
-                    self.feed.finish(&place);
+                    self.feed.finish(&position);
                 } else {
-                    return Some(Job::New(message, place));
+                    return Some(Job::New(message, position));
                 }
             }
             None
         })
     }
 
-    fn finish(&mut self, Finished { id, place, result }: Finished) {
+    fn finish(&mut self, FinishedJob { id, position, result }: FinishedJob) {
         self.running.remove(&id);
-        if let Some(place) = &place {
-            self.feed.finish(place);
+        if let Some(position) = &position {
+            self.feed.finish(position);
         }
         let Some(result) = result else { return };
         self.throttle.observe(&result, Instant::now(), &mut self.rng);
@@ -236,13 +236,13 @@ impl<'a> Delivery<'a> {
 
     async fn save(&mut self) -> Result<(), String> {
         let Webhook { ingest, rule, .. } = &**self.webhook;
-        let now_ms = ingest.client.now_ms();
+        let wall_ms = ingest.client.now_ms();
         self.progress.cursors = self.feed.cursors();
         if self.webhook.outbox().inspect(&rule.name, |state| state.messages.is_empty()) {
             // The failed messages were discarded. A quiet webhook would otherwise count as failing for ever.
             self.progress.error = None;
         }
-        if self.progress == self.saved && now_ms.saturating_sub(self.saved.written_ms) < HEARTBEAT_MS {
+        if self.progress == self.saved && wall_ms.saturating_sub(self.saved.written_ms) < HEARTBEAT_MS {
             return Ok(());
         }
         // With a later time, the cursors would cover the first records of the new topic.
@@ -252,7 +252,7 @@ impl<'a> Delivery<'a> {
         if let (None, Some(error)) = (&self.saved.error, &self.progress.error) {
             tracing::warn!(webhook = rule.name, %error, "a message of a webhook was not delivered");
         }
-        self.progress.written_ms = now_ms;
+        self.progress.written_ms = wall_ms;
         let record = Key::Progress.set(&rule.name, &self.progress);
         self.webhook.outbox().write([record]).await.map_err(|error| error.to_string())?;
         self.saved = self.progress.clone();

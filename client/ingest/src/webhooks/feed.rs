@@ -31,7 +31,7 @@ const FETCH_MIN_BYTES: u32 = 256 << 10;
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The position of a record.
-pub(super) type Place = (TopicPartition, i64);
+pub(super) type RecordPosition = (TopicPartition, i64);
 
 /// The events that one webhook has yet to report.
 pub(super) struct Feed<'a> {
@@ -40,9 +40,9 @@ pub(super) struct Feed<'a> {
     consumer: Consumer,
     topics: Vec<TopicDescription>,
     cursors: BTreeMap<String, Cursor>,
-    ready: VecDeque<(Message, Place)>,
+    ready: VecDeque<(Message, RecordPosition)>,
     /// Records of the messages that are ready or being sent.
-    unfinished: BTreeSet<Place>,
+    unfinished: BTreeSet<RecordPosition>,
 }
 
 /// The topics that a rule needs. Records that other programs write to [`EVENTS`] are rejected when they are read,
@@ -120,13 +120,13 @@ impl<'a> Feed<'a> {
     }
 
     /// Takes the next message that was read.
-    pub(super) fn take(&mut self) -> Option<(Message, Place)> {
+    pub(super) fn take(&mut self) -> Option<(Message, RecordPosition)> {
         self.ready.pop_front()
     }
 
     /// Notes that a message was delivered or is in the outbox.
-    pub(super) fn finish(&mut self, place: &Place) {
-        self.unfinished.remove(place);
+    pub(super) fn finish(&mut self, record_position: &RecordPosition) {
+        self.unfinished.remove(record_position);
     }
 
     /// Waits for records, which must be passed to [`add`](Self::add). Never returns while messages are ready. The
@@ -167,9 +167,9 @@ impl<'a> Feed<'a> {
             }
         }
         for (message, record) in found.into_iter().filter(|(message, _)| self.rule.covers(&message.tenant)) {
-            let place = (record.topic_partition(), record.offset);
-            self.unfinished.insert(place.clone());
-            self.ready.push_back((message, place));
+            let record_position = (record.topic_partition(), record.offset);
+            self.unfinished.insert(record_position.clone());
+            self.ready.push_back((message, record_position));
         }
         Ok(())
     }

@@ -98,7 +98,7 @@ impl Message {
     }
 
     /// The message that a threshold is exceeded, or no longer is.
-    pub(super) fn crossing(webhook: &str, crossing: &Crossing<'_>, now_ms: i64) -> Message {
+    pub(super) fn crossing(webhook: &str, crossing: &Crossing<'_>, wall_ms: i64) -> Message {
         let Crossing { threshold, tenant, since_ms, sequence, count, total } = *crossing;
         let kind = if sequence % 2 == 1 { "threshold.exceeded" } else { "threshold.recovered" };
         let data = json!({
@@ -109,12 +109,12 @@ impl Message {
             "total": total,
             "sequence": sequence,
         });
-        Message::new(webhook, kind, &format!("{since_ms}-{sequence}"), tenant, now_ms, data)
+        Message::new(webhook, kind, &format!("{since_ms}-{sequence}"), tenant, wall_ms, data)
     }
 
     /// A message that a user has asked for, to try the receiver.
-    pub(super) fn test(webhook: &str, tenant: &Tenant, nonce: u64, now_ms: i64) -> Message {
-        Message::new(webhook, "webhook.test", &format!("{now_ms}-{nonce}"), tenant, now_ms, json!({}))
+    pub(super) fn test(webhook: &str, tenant: &Tenant, nonce: u64, wall_ms: i64) -> Message {
+        Message::new(webhook, "webhook.test", &format!("{wall_ms}-{nonce}"), tenant, wall_ms, json!({}))
     }
 }
 

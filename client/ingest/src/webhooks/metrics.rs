@@ -28,14 +28,14 @@ pub(super) struct Attempts {
 }
 
 impl Webhooks {
-    pub(crate) fn gather(&self, page: &mut Page, now_ms: i64) {
+    pub(crate) fn gather(&self, page: &mut Page, wall_ms: i64) {
         for (name, local) in &*self.local.lock() {
             page.add(&ATTEMPTS, &[name, &"delivered"], local.attempts.delivered.get());
             page.add(&ATTEMPTS, &[name, &"failed"], local.attempts.failed.get());
             self.outbox.inspect(name, |state| {
                 page.add(&MESSAGES, &[name, &"pending"], state.pending.len() as u64);
                 page.add(&MESSAGES, &[name, &"dead"], state.dead() as u64);
-                page.add(&UP, &[name], state.status(&local.entry.rule, now_ms) == WebhookStatus::Ok);
+                page.add(&UP, &[name], state.status(&local.entry.rule, wall_ms) == WebhookStatus::Ok);
             });
         }
     }

@@ -39,11 +39,11 @@ use strandline_client::Client;
 /// The webhooks as one gateway knows them.
 pub(crate) struct Webhooks {
     pub(crate) outbox: Outbox,
-    local: Mutex<BTreeMap<String, Local>>,
+    local: Mutex<BTreeMap<String, LocalWebhook>>,
 }
 
 /// The part of a webhook's state that differs between gateways.
-struct Local {
+struct LocalWebhook {
     entry: roster::Entry,
     /// Why this gateway cannot call the receiver.
     obstacle: Option<String>,

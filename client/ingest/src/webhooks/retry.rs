@@ -16,13 +16,13 @@ const MAX_CALLS: usize = 16;
 const PAUSE: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), max: Duration::from_secs(30) };
 
-/// The state of a message after an attempt has failed. While the dead end has no room, retries go on.
+/// The state of a message after an attempt has failed. While the dead-letter queue has no room, retries go on.
 pub(super) fn after_failure(
     before: Undelivered,
     failure: &Failure,
     config: &WebhooksConfig,
-    dead_end_has_room: bool,
-    now_ms: i64,
+    dead_letter_queue_has_room: bool,
+    wall_ms: i64,
     rng: &mut StdRng,
 ) -> Undelivered {
     let attempts = before.attempts.saturating_add(1);
@@ -31,14 +31,14 @@ pub(super) fn after_failure(
     let delay = match failure.cause {
         // The whole webhook is stopped. The message is sent as soon as it is resumed.
         Cause::Gone => Some(Duration::ZERO),
-        _ if attempts >= config.attempts && dead_end_has_room => None,
+        _ if attempts >= config.attempts && dead_letter_queue_has_room => None,
         _ => Some(delay.max(failure.retry_after.unwrap_or_default())),
     };
     Undelivered {
         attempts,
         error: Some(failure.error.clone()),
-        changed_ms: now_ms,
-        due_ms: delay.map(|delay| now_ms + delay.as_millis() as i64),
+        changed_ms: wall_ms,
+        due_ms: delay.map(|delay| wall_ms + delay.as_millis() as i64),
         ..before
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_retried_for_about_a_day_and_then_goes_to_the_dead_end_if_that_has_room() {
+    fn a_message_is_retried_for_about_a_day_and_then_goes_to_the_dead_letter_queue_if_that_has_room() {
         let config = WebhooksConfig::default();
         let mut rng = StdRng::seed_from_u64(1);
         let mut state = Undelivered::new(&Message::test("a", &Tenant::default(), 0, 0));
@@ -104,8 +104,8 @@ mod tests {
         assert!((2_500..=5_000).contains(&first.due_ms.unwrap()));
         let slowed = failure(Cause::Unavailable, Some(60));
         assert_eq!(after_failure(state.clone(), &slowed, &config, true, 0, &mut rng).due_ms, Some(60_000));
-        while let Some(now_ms) = state.due_ms {
-            state = after_failure(state, &refused, &config, true, now_ms, &mut rng);
+        while let Some(wall_ms) = state.due_ms {
+            state = after_failure(state, &refused, &config, true, wall_ms, &mut rng);
         }
         assert_eq!(state.attempts, 20);
         assert!((17..=34).contains(&(state.changed_ms / 3_600_000)), "{state:?}");

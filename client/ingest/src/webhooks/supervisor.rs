@@ -3,7 +3,7 @@
 //! The gateways that are able to call a webhook form a consumer group on the outbox, which has one partition. The
 //! member that is assigned this partition delivers. The group stores no offsets.
 
-use super::Local;
+use super::LocalWebhook;
 use super::delivery::{Delivery, Webhook};
 use super::outbox::TOPIC;
 use super::roster::Roster;
@@ -79,7 +79,7 @@ async fn reconcile(
         *roster = run_schema_work(async { Roster::of(&history, rules.revision) }).await;
     }
     // A task that has ended by itself has panicked.
-    let is_current = |name: &String, local: &Local| {
+    let is_current = |name: &String, local: &LocalWebhook| {
         roster.entries.contains(&local.entry)
             && !tasks.get(name).is_some_and(|task| task.handle.is_finished())
     };
@@ -95,7 +95,7 @@ async fn reconcile(
         if !is_registered || local.lock().contains_key(&rule.name) {
             continue;
         }
-        let mut own = Local { entry: entry.clone(), obstacle: None, attempts: Arc::default() };
+        let mut own = LocalWebhook { entry: entry.clone(), obstacle: None, attempts: Arc::default() };
         match Sender::new(rule, &ingest.config.webhooks, system_lookup()) {
             Ok(sender) => {
                 let ingest = ingest.clone();

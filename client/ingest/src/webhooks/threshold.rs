@@ -27,8 +27,8 @@ const QUIET_MS: i64 = MINUTE_MS;
 
 impl Threshold {
     /// The arrival times that count: the current minute and [`minutes`](Self::minutes) whole ones before it.
-    fn window(&self, now_ms: i64) -> Range<i64> {
-        let minute = now_ms.div_euclid(MINUTE_MS);
+    fn window(&self, wall_ms: i64) -> Range<i64> {
+        let minute = wall_ms.div_euclid(MINUTE_MS);
         (minute - i64::from(self.minutes)) * MINUTE_MS..(minute + 1) * MINUTE_MS
     }
 
@@ -42,15 +42,15 @@ impl Threshold {
     }
 
     /// The next state, if it differs. Too few events do not raise an alarm, but do not end one either.
-    fn next(&self, alarm: Alarm, (count, total): (u64, u64), now_ms: i64) -> Option<Alarm> {
+    fn next(&self, alarm: Alarm, (count, total): (u64, u64), wall_ms: i64) -> Option<Alarm> {
         let is_above = self.percent.is_exceeded_by(count, total);
         let changes = match alarm.is_exceeded() {
             true => !is_above,
             false => {
-                is_above && total >= self.min_events && now_ms.saturating_sub(alarm.changed_ms) >= QUIET_MS
+                is_above && total >= self.min_events && wall_ms.saturating_sub(alarm.changed_ms) >= QUIET_MS
             }
         };
-        changes.then(|| Alarm { sequence: alarm.sequence.wrapping_add(1), changed_ms: now_ms })
+        changes.then(|| Alarm { sequence: alarm.sequence.wrapping_add(1), changed_ms: wall_ms })
     }
 }
 
@@ -107,7 +107,7 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
     if ingest.store_is_up() != Some(true) || ingest.progress.missing_records() > 0 {
         return Ok(());
     }
-    let now_ms = ingest.client.now_ms();
+    let wall_ms = ingest.client.now_ms();
     let totals = store.tenant_totals(Some(window)).await.map_err(|error| error.to_string())?;
     webhook.outbox().refresh().await.map_err(|error| error.to_string())?;
     let records = webhook.outbox().inspect(&rule.name, |state| {
@@ -123,7 +123,7 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
                 continue;
             }
             let (count, total) = threshold.measure(totals.get(tenant).copied().unwrap_or_default());
-            let Some(alarm) = threshold.next(known.unwrap_or_default(), (count, total), now_ms) else {
+            let Some(alarm) = threshold.next(known.unwrap_or_default(), (count, total), wall_ms) else {
                 continue;
             };
             // Messages about events stop at `MAX_PENDING`, which leaves room for these.
@@ -134,7 +134,7 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
             let since_ms = registration.since_ms;
             let sequence = alarm.sequence;
             let crossing = Crossing { threshold, tenant, since_ms, sequence, count, total };
-            let message = Message::crossing(&rule.name, &crossing, now_ms);
+            let message = Message::crossing(&rule.name, &crossing, wall_ms);
             records.extend(add_message(&rule.name, &message, &Undelivered::new(&message)));
             records.push(Key::Alarm(tenant.as_str()).set(&rule.name, &alarm));
         }

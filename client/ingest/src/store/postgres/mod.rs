@@ -15,7 +15,7 @@ mod schema;
 mod tls;
 mod transaction;
 
-use super::database::{Chores, Database, Job, Returned, Work};
+use super::database::{Database, Job, JobOutput, MaintenanceState, TransactionKind};
 use super::*;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ const CANCEL: Duration = Duration::from_secs(5);
 /// A connection that was used this recently needs no check. `CHECK` is the timeout of the check.
 const TRUSTED: Duration = Duration::from_secs(1);
 const CHECK: Duration = Duration::from_secs(1);
-/// TCP keep-alive: idle time before the first probe, interval between probes, and number of unanswered probes
+/// TCP keep-alive: idle time before the first probe, interval between probes, and number of failed probes
 /// after which a connection counts as dead.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 const PROBE: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ const LOOKUP_CONNECTIONS: usize = 2;
 /// Steps of an upgrade that time out are made smaller, down to about this many events.
 const MIN_UPGRADE_STEP: usize = 200;
 
-/// Key of the advisory lock of [`Work::Shared`] and [`Work::Exclusive`].
+/// Key of the advisory lock of [`TransactionKind::Shared`] and [`TransactionKind::Exclusive`].
 const DETAILS_LOCK: i64 = 0x5374_7261_6e64_6c6a;
 
 /// Options of every transaction. Each statement is written for one index, but statistics are missing or out of
@@ -70,7 +70,7 @@ pub struct PostgresStore {
     is_plain: AtomicBool,
     /// Whether [`open`](Self::open) is still running, which alone upgrades tables.
     is_opening: bool,
-    chores: Chores,
+    maintenance: MaintenanceState,
 }
 
 /// A pool of connections for one kind of work.
@@ -85,7 +85,7 @@ impl Connections {
         Connections { idle: Mutex::default(), slots: Semaphore::new(most) }
     }
 
-    /// The most recently used idle connection that still answers.
+    /// The most recently used idle connection that still responds.
     async fn take(&self) -> Option<Arc<Client>> {
         loop {
             let (client, used) = self.idle.lock().pop()?;
@@ -230,7 +230,10 @@ impl PostgresStore {
             let mut progress = upgrade::Progress::default();
             let mut size = upgrade::STEP;
             loop {
-                match store.run(Work::Exclusive, move |sql| upgrade::step(sql, progress, size)).await {
+                match store
+                    .run(TransactionKind::Exclusive, move |sql| upgrade::step(sql, progress, size))
+                    .await
+                {
                     Ok(Some(next)) => (progress, size) = (next, (size + size / 8).min(upgrade::STEP)),
                     Ok(None) => break,
                     Err(error) if size > MIN_UPGRADE_STEP && store.has_timed_out(&error) => size /= 4,
@@ -254,7 +257,7 @@ impl PostgresStore {
             unreachable: AtomicBool::new(false),
             is_plain: AtomicBool::new(false),
             is_opening: true,
-            chores: Chores::default(),
+            maintenance: MaintenanceState::default(),
         })
     }
 
@@ -269,7 +272,7 @@ impl PostgresStore {
                 StoreError::Unavailable(why) => StoreError::OutOfOrder(why),
                 error => error,
             })?;
-            store.begin(&client, Work::Lookup).await.map_err(|error| match error {
+            store.begin(&client, TransactionKind::Lookup).await.map_err(|error| match error {
                 // PgBouncer has one code for all its errors.
                 StoreError::OutOfOrder(why) if why.contains("statement pooling") => {
                     StoreError::Unavailable(format!("{why}; use the pool mode transaction or session"))
@@ -299,7 +302,7 @@ impl PostgresStore {
 
     async fn connect(&self) -> Result<Client, StoreError> {
         let mut config = self.config.clone();
-        // Otherwise a host that accepts connections but never answers would use up the time of the others.
+        // Otherwise a host that accepts connections but never responds would use up the time of the others.
         if self.unreachable.swap(true, Ordering::Relaxed) {
             config.load_balance_hosts(LoadBalanceHosts::Random);
         }
@@ -331,14 +334,14 @@ impl PostgresStore {
     }
 
     /// Begins a transaction.
-    async fn begin(&self, client: &Client, work: Work) -> Result<(), StoreError> {
-        let mode = match work {
-            Work::Lookup | Work::Query => "REPEATABLE READ READ ONLY",
+    async fn begin(&self, client: &Client, kind: TransactionKind) -> Result<(), StoreError> {
+        let mode = match kind {
+            TransactionKind::Lookup | TransactionKind::Query => "REPEATABLE READ READ ONLY",
             _ => "READ COMMITTED READ WRITE",
         };
-        let lock = match work {
-            Work::Shared => format!("SELECT pg_advisory_xact_lock_shared({DETAILS_LOCK})"),
-            Work::Exclusive => format!("SELECT pg_advisory_xact_lock({DETAILS_LOCK})"),
+        let lock = match kind {
+            TransactionKind::Shared => format!("SELECT pg_advisory_xact_lock_shared({DETAILS_LOCK})"),
+            TransactionKind::Exclusive => format!("SELECT pg_advisory_xact_lock({DETAILS_LOCK})"),
             _ => String::new(),
         };
         // The last timeout frees the locks of a gateway that froze.
@@ -351,12 +354,18 @@ impl PostgresStore {
     }
 
     /// Runs `job` in a transaction, on a thread that ends with the job or when this future is dropped.
-    async fn transact(&self, client: &Arc<Client>, work: Work, job: Job) -> Result<Returned, StoreError> {
-        self.begin(client, work).await?;
+    async fn transact(
+        &self,
+        client: &Arc<Client>,
+        kind: TransactionKind,
+        job: Job,
+    ) -> Result<JobOutput, StoreError> {
+        self.begin(client, kind).await?;
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
-        let open = transaction::Open { client: client.clone(), runtime: Handle::current(), abandoned };
-        let result = worker::run_aside("ingest-store", move || job(&open)).await;
+        let open =
+            transaction::OpenTransaction { client: client.clone(), runtime: Handle::current(), abandoned };
+        let result = worker::run_on_thread("ingest-store", move || job(&open)).await;
         match &result {
             Ok(_) => client.batch_execute("COMMIT").await?,
             Err(error) if leaves_connection(error) => client.batch_execute("ROLLBACK").await?,
@@ -376,16 +385,19 @@ fn leaves_connection(error: &StoreError) -> bool {
 impl Database for PostgresStore {
     const SHARED: bool = true;
 
-    fn chores(&self) -> &Chores {
-        &self.chores
+    fn maintenance(&self) -> &MaintenanceState {
+        &self.maintenance
     }
 
     /// Uses a pooled connection. After an error or a timeout it is closed, and the server rolls back.
-    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError> {
-        let (connections, writes) = match work {
-            Work::Lookup => (&self.lookups, false),
-            Work::Query => (&self.queries, false),
-            Work::Positions | Work::Write | Work::Shared | Work::Exclusive => (&self.writer, true),
+    async fn run_job(&self, kind: TransactionKind, job: Job) -> Result<JobOutput, StoreError> {
+        let (connections, writes) = match kind {
+            TransactionKind::Lookup => (&self.lookups, false),
+            TransactionKind::Query => (&self.queries, false),
+            TransactionKind::Positions
+            | TransactionKind::Write
+            | TransactionKind::Shared
+            | TransactionKind::Exclusive => (&self.writer, true),
         };
         let all = async {
             let slot = connections.slots.acquire().await;
@@ -398,8 +410,8 @@ impl Database for PostgresStore {
             };
             let cancel = CancelOnDrop::new(&client, &self.tls);
             // The reason that ended the previous connection may also have dropped the tables.
-            if (is_new && writes) || work == Work::Positions {
-                self.begin(&client, Work::Write).await?;
+            if (is_new && writes) || kind == TransactionKind::Positions {
+                self.begin(&client, TransactionKind::Write).await?;
                 if is_new && let Some(limitation) = schema::check_encoding(&client).await? {
                     tracing::warn!("{limitation}");
                 }
@@ -409,7 +421,7 @@ impl Database for PostgresStore {
                 }
                 client.batch_execute("COMMIT").await?;
             }
-            let result = self.transact(&client, work, job).await;
+            let result = self.transact(&client, kind, job).await;
             cancel.disarm();
             if result.as_ref().err().is_none_or(leaves_connection) {
                 connections.idle.lock().push((client, Instant::now()));

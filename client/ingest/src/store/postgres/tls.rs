@@ -72,7 +72,7 @@ impl Connector {
     fn new(options: &TlsOptions) -> Result<Self, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = Verifier {
-            trusted: options.authorities.as_ref().map(Trusted::read).transpose()?,
+            trusted: options.authorities.as_ref().map(TrustedRoots::read).transpose()?,
             verifies_name: options.verifies_name,
             algorithms: provider.signature_verification_algorithms,
         };
@@ -128,7 +128,7 @@ fn read(path: &Path, option: &str) -> Result<Vec<u8>, String> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for Connector {
-    type Stream = Encrypted<S>;
+    type Stream = EncryptedStream<S>;
     type TlsConnect = Handshake;
     type Error = Failure;
 
@@ -144,9 +144,9 @@ pub struct Handshake {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Handshake {
-    type Stream = Encrypted<S>;
+    type Stream = EncryptedStream<S>;
     type Error = Failure;
-    type Future = BoxFuture<'static, Result<Encrypted<S>, Failure>>;
+    type Future = BoxFuture<'static, Result<EncryptedStream<S>, Failure>>;
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Hands
                 Err(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED).into(),
             };
             match TlsConnector::from(connector.config).connect(name, stream).await {
-                Ok(stream) => Ok(Encrypted(stream)),
+                Ok(stream) => Ok(EncryptedStream(stream)),
                 Err(error) => {
                     connector.has_failed.store(true, Ordering::Relaxed);
                     Err(Failure(explain(&error).unwrap_or_else(|| error.to_string())))
@@ -176,9 +176,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Hands
 pub struct Failure(String);
 
 /// An encrypted connection.
-pub struct Encrypted<S>(TlsStream<S>);
+pub struct EncryptedStream<S>(TlsStream<S>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for EncryptedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -188,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for EncryptedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> tokio_postgres::tls::TlsStream for Encrypted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> tokio_postgres::tls::TlsStream for EncryptedStream<S> {
     /// Lets the login prove that both ends see the same certificate (SCRAM-SHA-256-PLUS).
     fn channel_binding(&self) -> ChannelBinding {
         let leaf = self.0.get_ref().1.peer_certificates().and_then(|chain| chain.first());
@@ -229,12 +229,12 @@ fn digest(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 
 /// Content of `sslrootcert`.
 #[derive(Debug)]
-struct Trusted {
+struct TrustedRoots {
     authorities: RootCertStore,
     certificates: Vec<CertificateDer<'static>>,
 }
 
-impl Trusted {
+impl TrustedRoots {
     fn read(from: &Authorities) -> Result<Self, String> {
         let certificates = match from {
             Authorities::File(path) => certificates(path, "sslrootcert")?,
@@ -247,13 +247,13 @@ impl Trusted {
         };
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(certificates.iter().cloned());
-        Ok(Trusted { authorities, certificates })
+        Ok(TrustedRoots { authorities, certificates })
     }
 }
 
 #[derive(Debug)]
 struct Verifier {
-    trusted: Option<Trusted>,
+    trusted: Option<TrustedRoots>,
     verifies_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 const ROLLUP_LOCKS: i32 = 0x5374_726c;
 
 /// A transaction that has begun, for use on a thread outside the runtime.
-pub(super) struct Open {
+pub(super) struct OpenTransaction {
     pub(super) client: Arc<Client>,
     pub(super) runtime: Handle,
     /// Cancelled when the caller stops waiting, at the latest at its deadline.
@@ -25,7 +25,7 @@ pub(super) struct Open {
 /// A parameter of a statement, with its type.
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-impl Open {
+impl OpenTransaction {
     fn run(
         &self,
         statement: &str,
@@ -76,7 +76,7 @@ fn types(value: &Value<'_>) -> (Type, Type) {
     }
 }
 
-impl Sql for Open {
+impl Sql for OpenTransaction {
     fn query(&self, statement: &str, values: &[Value<'_>], each: EachRow<'_>) -> Result<(), StoreError> {
         let parameters = values.iter().map(|value| (value as &(dyn ToSql + Sync), types(value).0));
         self.run(statement, parameters.collect(), each)

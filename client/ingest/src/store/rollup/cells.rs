@@ -58,14 +58,14 @@ impl<'a> Cells<'a> {
 
 /// The columns of a row.
 #[derive(Debug, Default)]
-pub(super) struct Packed {
+pub(super) struct PackedRow {
     key: u32,
     pub(super) sums: Vec<u8>,
     pub(super) clients: Vec<u8>,
     pub(super) sketches: Vec<u8>,
 }
 
-impl Packed {
+impl PackedRow {
     /// Appends a cell, whose key must not be lower than the previous one.
     #[inline]
     pub(super) fn push(&mut self, cell: Cell<'_>) {

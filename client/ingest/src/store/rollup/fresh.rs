@@ -106,19 +106,23 @@ pub(super) struct Filter<'a> {
 }
 
 /// A name in a packed row.
-struct Listed<'a> {
+struct ListedName<'a> {
     name: &'a str,
     is_wanted: bool,
     /// Its index in the [`Names`], once an event has needed it.
     index: Option<u32>,
 }
 
-impl<'a> Listed<'a> {
+impl<'a> ListedName<'a> {
     fn read_list(reader: &mut Reader<'a>, wanted: Option<&str>) -> Option<Vec<Self>> {
         let mut list = Vec::new();
         for _ in 0..reader.number()? {
             let name = std::str::from_utf8(reader.bytes()?).ok()?;
-            list.push(Listed { name, is_wanted: wanted.is_none_or(|wanted| wanted == name), index: None });
+            list.push(ListedName {
+                name,
+                is_wanted: wanted.is_none_or(|wanted| wanted == name),
+                index: None,
+            });
         }
         Some(list)
     }
@@ -141,8 +145,8 @@ impl<'a> Samples<'a> {
     pub(super) fn unpack(&mut self, packed: &[u8], filter: &Filter<'_>) -> Result<(), StoreError> {
         let mut unpack = || {
             let mut reader = Reader(packed);
-            let mut clients = Listed::read_list(&mut reader, filter.client)?;
-            let mut metrics = Listed::read_list(&mut reader, filter.metric)?;
+            let mut clients = ListedName::read_list(&mut reader, filter.client)?;
+            let mut metrics = ListedName::read_list(&mut reader, filter.metric)?;
             let mut time_ms = 0i64;
             while !reader.is_empty() {
                 let client = clients.get_mut(usize::try_from(reader.number()?).ok()?)?;

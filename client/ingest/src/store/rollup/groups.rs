@@ -15,7 +15,7 @@ pub(super) type Key = (u32, u32);
 /// A sketch is compacted when it has grown by this many bytes, and by a multiple of its compact size.
 const SLACK: usize = 2_048;
 
-/// What to compute.
+/// The groups, intervals and aggregates that a query computes, with its limits.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     by_client: bool,
@@ -49,7 +49,7 @@ impl Shape {
     }
 }
 
-/// The place of a row of `rollups`.
+/// The key of a row of `rollups`.
 pub(super) struct Block {
     pub(super) view: View,
     pub(super) level: Level,

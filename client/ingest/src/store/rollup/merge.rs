@@ -1,6 +1,6 @@
 //! The transaction that moves a tenant's fresh events into `rollups`.
 
-use super::cells::{Cell, Cells, Packed};
+use super::cells::{Cell, Cells, PackedRow};
 use super::clients::ClientSet;
 use super::fresh::{Backlog, Filter, MAX_EVENTS, Samples};
 use super::names::Kind;
@@ -78,7 +78,7 @@ pub(in crate::store) fn merge(sql: &dyn Sql, tenant: &Tenant, step: usize) -> Re
 
 /// A sample with the cell that it belongs to.
 #[derive(Clone, Copy)]
-struct Placed {
+struct PlacedSample {
     /// The columns `client`, `start_ms` and `part`.
     row: (i64, i64, i64),
     /// See [`Cell::key`].
@@ -114,21 +114,21 @@ impl<'a> Merger<'a> {
             let start_ms = level.block_of(sample.time_ms);
             let (part, lane) = view.place(sample.metric);
             let period = ((sample.time_ms - start_ms) / level.length_ms()) as u32;
-            Placed {
+            PlacedSample {
                 row: (view.client(sample.client), start_ms, part.into()),
                 cell: period * LANES + lane,
                 sample: index,
             }
         };
-        let mut placed: Vec<Placed> = self.samples.iter().zip(0..).map(place).collect();
+        let mut placed: Vec<PlacedSample> = self.samples.iter().zip(0..).map(place).collect();
         placed.sort_unstable_by_key(|placed| (placed.row, placed.cell));
-        let rows: Vec<&[Placed]> = placed.chunk_by(|a, b| a.row == b.row).collect();
+        let rows: Vec<&[PlacedSample]> = placed.chunk_by(|a, b| a.row == b.row).collect();
         for rows in rows.chunks(ROWS_AT_ONCE) {
             let keys = rows.iter().map(|added| added[0].row);
             let mut written: Vec<_> = keys
                 .map(|(client, start_ms, part)| values![client, tenant, level as i64, start_ms, part])
                 .collect();
-            let mut merged: Vec<Option<Packed>> = rows.iter().map(|_| None).collect();
+            let mut merged: Vec<Option<PackedRow>> = rows.iter().map(|_| None).collect();
             sql.query_each(SELECT, &written, &mut |row| {
                 let key = (row.int(0)?, row.int(1)?, row.int(2)?);
                 let at = rows.binary_search_by_key(&key, |added| added[0].row).map_err(|_| damaged())?;
@@ -139,7 +139,7 @@ impl<'a> Merger<'a> {
             let complete = merged.into_iter().zip(rows).map(|(merged, added)| {
                 merged.or_else(|| self.row(view, Cells::new(&[], &[], &[]), added)).ok_or_else(damaged)
             });
-            let complete: Vec<Packed> = complete.collect::<Result<_, _>>()?;
+            let complete: Vec<PackedRow> = complete.collect::<Result<_, _>>()?;
             for (row, packed) in written.iter_mut().zip(&complete) {
                 row.extend(
                     [&packed.sums, &packed.clients, &packed.sketches].map(|bytes| Value::Bytes(bytes)),
@@ -151,8 +151,8 @@ impl<'a> Merger<'a> {
     }
 
     /// Adds samples to a row. Cells without new samples are copied as they are.
-    fn row(&mut self, view: View, mut old: Cells<'_>, added: &[Placed]) -> Option<Packed> {
-        let mut packed = Packed::default();
+    fn row(&mut self, view: View, mut old: Cells<'_>, added: &[PlacedSample]) -> Option<PackedRow> {
+        let mut packed = PackedRow::default();
         let mut added = added.chunk_by(|a, b| a.cell == b.cell).peekable();
         while !old.is_empty() {
             let cell = old.read()?;
@@ -170,7 +170,7 @@ impl<'a> Merger<'a> {
         Some(packed)
     }
 
-    fn cell(&mut self, view: View, old: Option<Cell<'_>>, added: &[Placed]) -> Option<Cell<'_>> {
+    fn cell(&mut self, view: View, old: Option<Cell<'_>>, added: &[PlacedSample]) -> Option<Cell<'_>> {
         self.buffers.iter_mut().for_each(Vec::clear);
         let [encoded, clients, sketch] = &mut self.buffers;
         let mut sums = Sums::EMPTY;

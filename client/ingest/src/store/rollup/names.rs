@@ -4,7 +4,7 @@ use crate::store::sql::{Row, Sql, collect_each, unexpected, values};
 use crate::store::{StoreError, Tenant};
 use std::collections::HashMap;
 
-/// What a name belongs to. The number is stored.
+/// Whether a name is a client's or a metric's. The number is stored.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Client,

@@ -1,4 +1,4 @@
-//! Answers aggregates and series from one snapshot, so that every event counts exactly once.
+//! Computes aggregates and series from one snapshot, so that every event counts exactly once.
 
 use super::cells::Cells;
 use super::fresh::{Filter, Samples};
@@ -45,7 +45,7 @@ pub(in crate::store) fn series(sql: &dyn Sql, query: &SeriesQuery) -> Result<Vec
         return Ok(Vec::new());
     }
     let intervals = Intervals::between(&query.edges_ms);
-    let reading = Reading::begin(sql, query, &intervals)?;
+    let reading = SeriesReader::begin(sql, query, &intervals)?;
     let shape = Shape::of(query, reading.metric, MAX_GROUPS);
     let top = match query.top {
         Some((count, rank)) => {
@@ -71,7 +71,7 @@ pub(in crate::store) fn series(sql: &dyn Sql, query: &SeriesQuery) -> Result<Vec
 }
 
 /// A query, with the events that it does not find in `rollups`.
-struct Reading<'a> {
+struct SeriesReader<'a> {
     sql: &'a dyn Sql,
     query: &'a SeriesQuery,
     view: View,
@@ -81,7 +81,7 @@ struct Reading<'a> {
     samples: Samples<'a>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> SeriesReader<'a> {
     fn begin(sql: &'a dyn Sql, query: &'a SeriesQuery, intervals: &Intervals) -> Result<Self, StoreError> {
         let state = tenants::state(sql, &query.tenant)?;
         refuse_expired(sql, query, &state, &intervals.cut)?;
@@ -110,7 +110,7 @@ impl<'a> Reading<'a> {
         };
         let client = resolve(Kind::Client, view == View::Client || query.distinct_clients, client)?;
         let metric = resolve(Kind::Metric, query.by_metric || metric.is_some(), metric)?;
-        Ok(Reading { sql, query, view, client, metric, samples })
+        Ok(SeriesReader { sql, query, view, client, metric, samples })
     }
 
     /// Adds the samples, each to the `interval` of its time, and the cells of `whole`. `only` has the groups that
@@ -184,7 +184,7 @@ impl<'a> Reading<'a> {
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_unstable();
-        // Names decide among equals, so that all stores give the same response.
+        // Names decide among equals, so that all stores give the same result.
         if let Some((last, _)) = ranked.get(count - 1).copied() {
             ranked.retain(|(size, _)| *size <= last);
         }

@@ -6,7 +6,7 @@
 //! A store cannot count a minute again if it has a million events, or if some of them have expired only in this
 //! store. It then reads all events of the tenant again from the archive and the log, as a new store would.
 
-use super::cells::{Cell, Cells, Packed};
+use super::cells::{Cell, Cells, PackedRow};
 use super::clients::ClientSet;
 use super::fresh::Samples;
 use super::merge::{INTO, MERGE_STEP, REPLACE, SELECT, merge};
@@ -173,7 +173,7 @@ impl Recount<'_> {
         let keys: Vec<_> = rows.into_iter().map(|row| key(tenant, level, row)).collect();
         let rows = collect_each(sql, SELECT, &keys, |row| {
             let place = (row.int(0)?, row.int(1)?, row.int(2)?);
-            let mut packed = Packed::default();
+            let mut packed = PackedRow::default();
             let mut cells = Cells::new(row.bytes(3)?, row.bytes(4)?, row.bytes(5)?);
             while !cells.is_empty() {
                 let cell = cells.read().ok_or_else(damaged)?;

@@ -1,6 +1,6 @@
 //! The embedded store: one SQLite file per gateway, with the events of all partitions.
 //!
-//! One thread writes, three answer queries, and one looks up what requests wait for. In WAL mode, readers see
+//! One thread writes, three serve queries, and one looks up what requests wait for. In WAL mode, readers see
 //! the last commit and never block. The file is derived from the log and can be deleted at any time. Commits
 //! are atomic but not flushed individually (`synchronous = NORMAL`); the offsets are part of them, so
 //! whatever a power loss removes is read again from the log.
@@ -8,7 +8,7 @@
 mod schema;
 mod transaction;
 
-use super::database::{Chores, Database, Job, Returned, Work};
+use super::database::{Database, Job, JobOutput, MaintenanceState, TransactionKind};
 use super::worker::Worker;
 use super::*;
 use rusqlite::{Connection, OpenFlags};
@@ -26,7 +26,7 @@ pub struct SqliteStore {
     readers: Worker,
     /// For short lookups, which must not wait behind a long query.
     lookups: Worker,
-    chores: Chores,
+    maintenance: MaintenanceState,
 }
 
 impl fmt::Debug for SqliteStore {
@@ -65,7 +65,7 @@ impl SqliteStore {
         };
         let (readers, lookups) = (readers("ingest-reader", READERS)?, readers("ingest-look-ups", 1)?);
         let writer = Worker::start("ingest-writer", vec![writer], deadline)?;
-        Ok(SqliteStore { path, writer, readers, lookups, chores: Chores::default() })
+        Ok(SqliteStore { path, writer, readers, lookups, maintenance: MaintenanceState::default() })
     }
 
     /// Runs [`open`](Self::open) on a separate thread: upgrading a large file of an older version takes a
@@ -74,7 +74,7 @@ impl SqliteStore {
     /// # Errors
     /// As [`open`](Self::open).
     pub async fn open_aside(path: PathBuf, deadline: Duration) -> Result<Self, StoreError> {
-        worker::run_aside("ingest-open", move || Self::open(path, deadline)).await
+        worker::run_on_thread("ingest-open", move || Self::open(path, deadline)).await
     }
 }
 
@@ -120,15 +120,17 @@ impl From<rusqlite::Error> for StoreError {
 impl Database for SqliteStore {
     const SHARED: bool = false;
 
-    fn chores(&self) -> &Chores {
-        &self.chores
+    fn maintenance(&self) -> &MaintenanceState {
+        &self.maintenance
     }
 
-    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError> {
-        let (worker, writes) = match work {
-            Work::Lookup | Work::Positions => (&self.lookups, false),
-            Work::Query => (&self.readers, false),
-            Work::Write | Work::Shared | Work::Exclusive => (&self.writer, true),
+    async fn run_job(&self, kind: TransactionKind, job: Job) -> Result<JobOutput, StoreError> {
+        let (worker, writes) = match kind {
+            TransactionKind::Lookup | TransactionKind::Positions => (&self.lookups, false),
+            TransactionKind::Query => (&self.readers, false),
+            TransactionKind::Write | TransactionKind::Shared | TransactionKind::Exclusive => {
+                (&self.writer, true)
+            }
         };
         worker.run(move |connection| transaction::transact(connection, writes, job)).await
     }

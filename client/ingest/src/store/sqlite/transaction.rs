@@ -12,15 +12,15 @@ pub(super) fn transact<T>(
     job: impl FnOnce(&dyn Sql) -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     let behavior = if writes { TransactionBehavior::Immediate } else { TransactionBehavior::Deferred };
-    let open = Open(connection.transaction_with_behavior(behavior)?);
+    let open = OpenTransaction(connection.transaction_with_behavior(behavior)?);
     let result = job(&open)?;
     open.0.commit()?;
     Ok(result)
 }
 
-struct Open<'a>(Transaction<'a>);
+struct OpenTransaction<'a>(Transaction<'a>);
 
-impl Open<'_> {
+impl OpenTransaction<'_> {
     fn prepare(&self, statement: &str) -> Result<CachedStatement<'_>, StoreError> {
         Ok(self.0.prepare_cached(&statement.replace('$', "?"))?)
     }
@@ -38,7 +38,7 @@ fn run(
     Ok(())
 }
 
-impl Sql for Open<'_> {
+impl Sql for OpenTransaction<'_> {
     fn query(&self, statement: &str, values: &[Value<'_>], each: EachRow<'_>) -> Result<(), StoreError> {
         run(&mut self.prepare(statement)?, values, each)
     }

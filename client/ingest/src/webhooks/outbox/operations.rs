@@ -156,15 +156,15 @@ impl Undelivered {
 }
 
 impl WebhookState {
-    /// Whether the rule's receiver has answered 410.
+    /// Whether the rule's receiver has responded with 410.
     pub(in crate::webhooks) fn is_gone(&self, rule: &WebhookRule) -> bool {
         self.gone.as_ref().is_some_and(|gone| gone.url_digest == rule.url_digest())
     }
 
-    pub(in crate::webhooks) fn status(&self, rule: &WebhookRule, now_ms: i64) -> WebhookStatus {
+    pub(in crate::webhooks) fn status(&self, rule: &WebhookRule, wall_ms: i64) -> WebhookStatus {
         match self
             .own_progress()
-            .filter(|progress| now_ms.saturating_sub(progress.written_ms) < IDLE_AFTER_MS)
+            .filter(|progress| wall_ms.saturating_sub(progress.written_ms) < IDLE_AFTER_MS)
         {
             _ if self.is_gone(rule) => WebhookStatus::Gone,
             None => WebhookStatus::Idle,
@@ -263,7 +263,7 @@ impl Outbox {
         })
     }
 
-    /// Gives the selected messages of the dead end all their attempts again, and returns their number.
+    /// Gives the selected messages of the dead-letter queue all their attempts again, and returns their number.
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.
@@ -271,17 +271,17 @@ impl Outbox {
     pub fn retry<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, Result<usize, Error>> {
         Box::pin(async move {
             let dead = self.dead(selection);
-            let now_ms = self.client.now_ms();
+            let wall_ms = self.client.now_ms();
             let records = dead.iter().map(|(id, message)| {
                 let again =
-                    Undelivered { attempts: 0, changed_ms: now_ms, due_ms: Some(0), ..message.clone() };
+                    Undelivered { attempts: 0, changed_ms: wall_ms, due_ms: Some(0), ..message.clone() };
                 Key::Message(id).set(selection.webhook, &again)
             });
             self.write(records.collect::<Vec<_>>()).await.map(|()| dead.len())
         })
     }
 
-    /// Removes the selected messages from the dead end without delivering them, and returns their number.
+    /// Removes the selected messages from the dead-letter queue without delivering them, and returns their number.
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.
@@ -301,7 +301,7 @@ impl Outbox {
         })
     }
 
-    /// Lets a webhook send again after its receiver has answered 410. Returns whether it was stopped.
+    /// Lets a webhook send again after its receiver has responded with 410. Returns whether it was stopped.
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.

@@ -20,7 +20,7 @@ use strandline_client::{ConsumerRecord, Record};
 
 /// Number of messages of one webhook that may wait for a retry. Further events wait in their topics.
 pub(in crate::webhooks) const MAX_PENDING: usize = 5_000;
-/// Number of messages in the dead end of one webhook. Further messages go on being retried.
+/// Number of messages in the dead-letter queue of one webhook. Further messages go on being retried.
 pub(in crate::webhooks) const MAX_DEAD: usize = 20_000;
 /// Number of tenants for which one webhook remembers the state of its threshold.
 pub(in crate::webhooks) const MAX_ALARMS: usize = 10_000;
@@ -61,7 +61,7 @@ pub(in crate::webhooks) struct Cursor {
     pub offsets: Vec<i64>,
 }
 
-/// The receiver has answered 410.
+/// The receiver has responded with 410.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::webhooks) struct Gone {
     /// SHA-256 of the URL. Another URL is another receiver.
@@ -82,7 +82,7 @@ impl Alarm {
     }
 }
 
-/// A message that waits for an attempt or is in the dead end. Times are milliseconds since the Unix epoch.
+/// A message that waits for an attempt or is in the dead-letter queue. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::webhooks) struct Undelivered {
     pub tenant: Tenant,
@@ -92,7 +92,7 @@ pub(in crate::webhooks) struct Undelivered {
     pub changed_ms: i64,
     pub attempts: u32,
     pub error: Option<String>,
-    /// Time of the next attempt; `None` in the dead end.
+    /// Time of the next attempt; `None` in the dead-letter queue.
     pub due_ms: Option<i64>,
 }
 
@@ -181,7 +181,7 @@ pub(in crate::webhooks) struct WebhookState {
     /// Offsets of the bodies, by id.
     pub bodies: BTreeMap<String, i64>,
     pub messages: BTreeMap<String, Undelivered>,
-    /// The messages that are not in the dead end, by the time of their next attempt.
+    /// The messages that are not in the dead-letter queue, by the time of their next attempt.
     pub pending: BTreeSet<(i64, String)>,
 }
 
@@ -196,7 +196,7 @@ impl WebhookState {
         pending: BTreeSet::new(),
     };
 
-    /// Number of messages in the dead end.
+    /// Number of messages in the dead-letter queue.
     pub fn dead(&self) -> usize {
         self.messages.len() - self.pending.len()
     }
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_moves_between_pending_and_the_dead_end_until_it_is_removed() {
+    fn a_message_moves_between_pending_and_the_dead_letter_queue_until_it_is_removed() {
         let mut state = State::default();
         let counts = |state: &State| (state.webhooks["w"].pending.len(), state.webhooks["w"].dead());
         apply(&mut state, "w/body/m", Some("{}"));

@@ -20,8 +20,8 @@ use strandline_http::{Client, Guard, Options, Request, StatusCode, read_body};
 use url::Url;
 
 /// Limits for reading the body of a response, which is only read so that the connection can be used again.
-const MAX_ANSWER_BYTES: usize = 64 << 10;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_BODY_BYTES: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest `Retry-After` that is obeyed.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 /// Longest description of a failure, in bytes.
@@ -91,8 +91,8 @@ impl Sender {
     }
 
     /// Signs a message and sends it once.
-    pub(super) async fn send(&self, id: &str, body: Bytes, now_ms: i64) -> Result<(), Failure> {
-        let timestamp_s = now_ms.div_euclid(1000);
+    pub(super) async fn send(&self, id: &str, body: Bytes, wall_ms: i64) -> Result<(), Failure> {
+        let timestamp_s = wall_ms.div_euclid(1000);
         let request = Request::post(self.url.as_str())
             .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", id)
@@ -104,8 +104,8 @@ impl Sender {
             Err(_) => return Err(unavailable(format!("no response within {:?}", self.timeout))),
         };
         let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let outcome = judge(response.status(), retry_after.and_then(|text| pause_in(text, now_ms)));
-        let _ = tokio::time::timeout(ANSWER_TIMEOUT, read_body(response, MAX_ANSWER_BYTES)).await;
+        let outcome = judge(response.status(), retry_after.and_then(|text| pause_in(text, wall_ms)));
+        let _ = tokio::time::timeout(BODY_TIMEOUT, read_body(response, MAX_BODY_BYTES)).await;
         outcome
     }
 }
@@ -123,12 +123,12 @@ fn judge(status: StatusCode, retry_after: Option<Duration>) -> Result<(), Failur
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3).
-fn pause_in(text: &str, now_ms: i64) -> Option<Duration> {
+fn pause_in(text: &str, wall_ms: i64) -> Option<Duration> {
     let pause = match text.parse::<u64>() {
         Ok(seconds) => Duration::from_secs(seconds),
         Err(_) => {
             let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
-            Duration::from_millis(u64::try_from(date.as_millisecond() - now_ms).ok()?)
+            Duration::from_millis(u64::try_from(date.as_millisecond() - wall_ms).ok()?)
         }
     };
     Some(pause.min(MAX_RETRY_AFTER))

@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 const BODY: &str = r#"{"test": 2432232314}"#;
 
-/// A server that gives one answer to all requests, and closes the connection after each.
+/// A server that sends the same response to all requests, and closes the connection after each.
 struct Receiver {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,
@@ -22,23 +22,23 @@ struct Receiver {
 }
 
 #[derive(Clone)]
-enum Answer {
+enum MockResponse {
     /// Status and headers.
     Head(String),
     Never,
     EndlessBody,
 }
 
-fn head(text: &str) -> Answer {
-    Answer::Head(text.into())
+fn head(text: &str) -> MockResponse {
+    MockResponse::Head(text.into())
 }
 
 impl Receiver {
-    async fn start(response: Answer) -> Receiver {
+    async fn start(response: MockResponse) -> Receiver {
         Receiver::serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), response, None)
     }
 
-    fn serve(listener: TcpListener, response: Answer, tls: Option<TlsAcceptor>) -> Receiver {
+    fn serve(listener: TcpListener, response: MockResponse, tls: Option<TlsAcceptor>) -> Receiver {
         let address = listener.local_addr().unwrap();
         let receiver = Receiver { address, connections: Arc::default(), requests: Arc::default() };
         let connections = receiver.connections.clone();
@@ -66,7 +66,7 @@ impl Receiver {
 
 async fn respond(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    response: &Answer,
+    response: &MockResponse,
     requests: &Mutex<Vec<String>>,
 ) -> io::Result<()> {
     let mut request = String::new();
@@ -75,13 +75,13 @@ async fn respond(
     }
     requests.lock().push(request);
     match response {
-        Answer::Head(head) => {
+        MockResponse::Head(head) => {
             let text = format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
             stream.write_all(text.as_bytes()).await?;
             stream.shutdown().await
         }
-        Answer::Never => std::future::pending().await,
-        Answer::EndlessBody => {
+        MockResponse::Never => std::future::pending().await,
+        MockResponse::EndlessBody => {
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
             loop {
                 stream.write_all(&[b'x'; 4096]).await?;
@@ -201,8 +201,8 @@ async fn a_name_is_checked_again_for_each_connection() {
 
 #[tokio::test]
 async fn a_receiver_cannot_hold_an_attempt_for_ever() {
-    send(&Receiver::start(Answer::EndlessBody).await.sender()).await.unwrap();
-    let silent = Receiver::start(Answer::Never).await;
+    send(&Receiver::start(MockResponse::EndlessBody).await.sender()).await.unwrap();
+    let silent = Receiver::start(MockResponse::Never).await;
     let config = WebhooksConfig { timeout_ms: 100, ..config(&["127.0.0.1"]) };
     let sender = Sender::new(&rule(&format!("http://{}/t0k3n", silent.address)), &config, never()).unwrap();
     let failure = send(&sender).await.unwrap_err();

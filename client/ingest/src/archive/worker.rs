@@ -7,17 +7,17 @@ use tokio::sync::{Semaphore, oneshot};
 const MAX_THREADS: usize = 2;
 
 /// Runs `job` on a new thread and returns its result.
-pub(super) async fn aside<T: Send + 'static>(
+pub(super) async fn run_on_thread<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, ArchiveError> {
-    static TURNS: Semaphore = Semaphore::const_new(MAX_THREADS);
-    let turn = TURNS.acquire().await.expect("the semaphore is never closed");
-    let (response, answered) = oneshot::channel();
+    static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
+    let permit = THREADS.acquire().await.expect("the semaphore is never closed");
+    let (sender, receiver) = oneshot::channel();
     let work: Box<dyn FnOnce() + Send> = Box::new(move || {
-        let _ = response.send(job());
-        drop(turn);
+        let _ = sender.send(job());
+        drop(permit);
     });
     let thread = std::thread::Builder::new().name("ingest-archive".into()).spawn(work);
     thread.map_err(|error| ArchiveError::Unavailable(format!("cannot start a thread: {error}")))?;
-    answered.await.map_err(|_| ArchiveError::Unavailable("the work on an archived file panicked".into()))?
+    receiver.await.map_err(|_| ArchiveError::Unavailable("the work on an archived file panicked".into()))?
 }

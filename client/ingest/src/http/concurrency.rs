@@ -7,37 +7,37 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-/// The turns for one kind of request. The users of one tenant get at most half of them; operators may take all.
-pub(super) struct Turns {
+/// The permits for one kind of request. The users of one tenant get at most half of them; operators may take all.
+pub(super) struct ConcurrencyLimit {
     all: Semaphore,
     share: usize,
-    /// The shares of the tenants that have a turn or wait for one.
+    /// The shares of the tenants that have a permit or wait for one.
     shares: Mutex<BTreeMap<Tenant, Weak<Semaphore>>>,
 }
 
-/// A turn, which ends when it is dropped.
-pub(super) struct Turn {
+/// The permit for one request, which is released when it is dropped.
+pub(super) struct Permit {
     _of_all: SemaphorePermit<'static>,
     _of_share: Option<OwnedSemaphorePermit>,
 }
 
-impl Turns {
-    pub(super) const fn new(count: usize) -> Turns {
-        Turns {
+impl ConcurrencyLimit {
+    pub(super) const fn new(count: usize) -> ConcurrencyLimit {
+        ConcurrencyLimit {
             all: Semaphore::const_new(count),
             share: count.div_ceil(2),
             shares: Mutex::new(BTreeMap::new()),
         }
     }
 
-    /// Waits for a turn, without a deadline. Requests beyond a tenant's share wait behind its own only.
-    pub(super) async fn take(&'static self, scope: &Scope) -> Turn {
+    /// Waits for a permit, without a deadline. Requests beyond a tenant's share wait behind its own only.
+    pub(super) async fn acquire(&'static self, scope: &Scope) -> Permit {
         let of_share = match scope.is_operator {
             true => None,
             false => self.share_of(&scope.tenant).acquire_owned().await.ok(),
         };
         let of_all = self.all.acquire().await.expect("the semaphore is never closed");
-        Turn { _of_all: of_all, _of_share: of_share }
+        Permit { _of_all: of_all, _of_share: of_share }
     }
 
     fn share_of(&self, tenant: &Tenant) -> Arc<Semaphore> {
@@ -55,22 +55,22 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    static TURNS: Turns = Turns::new(2);
+    static CONCURRENCY: ConcurrencyLimit = ConcurrencyLimit::new(2);
 
-    async fn turn(tenant: &str, is_operator: bool) -> Option<Turn> {
+    async fn permit(tenant: &str, is_operator: bool) -> Option<Permit> {
         let scope = Scope { tenant: tenant.parse().unwrap(), is_operator };
-        tokio::time::timeout(Duration::from_secs(1), TURNS.take(&scope)).await.ok()
+        tokio::time::timeout(Duration::from_secs(1), CONCURRENCY.acquire(&scope)).await.ok()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_tenant_cannot_take_all_turns() {
-        let first = turn("a", false).await;
-        assert!(first.is_some() && turn("a", false).await.is_none());
-        let second = turn("b", false).await;
-        assert!(second.is_some() && turn("c", false).await.is_none());
+    async fn one_tenant_cannot_take_all_permits() {
+        let first = permit("a", false).await;
+        assert!(first.is_some() && permit("a", false).await.is_none());
+        let second = permit("b", false).await;
+        assert!(second.is_some() && permit("c", false).await.is_none());
         drop((first, second));
-        assert!(turn("a", false).await.is_some());
-        assert_eq!(TURNS.shares.lock().len(), 1);
-        assert!([turn("a", true).await, turn("a", true).await].iter().all(Option::is_some));
+        assert!(permit("a", false).await.is_some());
+        assert_eq!(CONCURRENCY.shares.lock().len(), 1);
+        assert!([permit("a", true).await, permit("a", true).await].iter().all(Option::is_some));
     }
 }
