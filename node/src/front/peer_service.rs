@@ -2,11 +2,11 @@
 
 use crate::context::Context;
 use crate::controller::{Controller, SessionEvent, bucket, log_ends};
-use crate::error::{Place, RunError};
-use crate::link::{Links, steer};
+use crate::error::{ProcessLocation, RunError};
+use crate::link::{Links, control};
 use crate::partition::broker::Broker;
 use crate::partition::repair;
-use crate::share::{Shares, letters, status};
+use crate::share::{Shares, dead_letters, status};
 use futures::Stream;
 use prost::Message;
 use std::pin::Pin;
@@ -29,7 +29,7 @@ use uuid::Uuid;
 const JOIN_STEP: Duration = Duration::from_secs(8);
 /// Heartbeats and replies of one session that may be queued.
 const SESSION_QUEUE: usize = 16;
-/// Time for the registered process of a node to answer, before another one may report a new address.
+/// Time for the registered process of a node to respond, before another one may report a new address.
 const MOVED_PROBE: Duration = Duration::from_millis(300);
 
 pub struct PeerService {
@@ -53,10 +53,10 @@ enum Refusal {
     Retry(String),
     Final(String),
     /// Another process still runs as the node that reports a new address.
-    TakenBy(Place),
+    TakenBy(ProcessLocation),
 }
 
-type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl PeerService {
     fn context(&self) -> &Arc<Context> {
@@ -65,7 +65,7 @@ impl PeerService {
 
     async fn admit(&self, request: &JoinRequest) -> Result<Admission, Refusal> {
         let context = self.context();
-        // Which directory an id belongs to must not be answered from old metadata.
+        // Stale metadata must not decide which directory an id belongs to.
         context.metadata.linearize().await.map_err(|error| Refusal::Retry(error.to_string()))?;
         let term = context.raft.metrics().term;
         let image = context.image();
@@ -123,14 +123,20 @@ impl PeerService {
         Ok(Admission { cluster_id: cluster_id.to_string(), term, committed })
     }
 
-    /// Returns the process that answers as node `id` of this cluster at its registered address, unless it is
+    /// Returns the process that responds as node `id` of this cluster at its registered address, unless it is
     /// the run that asks.
-    async fn other_process(&self, id: BrokerId, cluster: Uuid, registered: &str, run: &str) -> Option<Place> {
+    async fn other_process(
+        &self,
+        id: BrokerId,
+        cluster: Uuid,
+        registered: &str,
+        run: &str,
+    ) -> Option<ProcessLocation> {
         let context = self.context();
         let reply = context.peers.probe(registered, context.id.0, MOVED_PROBE).await.ok()?;
         let is_node = reply.broker_id == id.0 && reply.cluster_id == cluster.to_string();
         let is_other = is_node && !run.is_empty() && reply.run != run;
-        is_other.then(|| Place { host: reply.host, address: registered.to_owned() })
+        is_other.then(|| ProcessLocation { host: reply.host, address: registered.to_owned() })
     }
 
     /// Takes note of a question that another process asks about this very node, and of members that have
@@ -142,7 +148,8 @@ impl PeerService {
         }
         if asker.broker_id == context.id.0 {
             if asker.run != context.identity.process.run.to_string() {
-                let place = Place { host: asker.host.clone(), address: asker.peer_endpoint.clone() };
+                let place =
+                    ProcessLocation { host: asker.host.clone(), address: asker.peer_endpoint.clone() };
                 tracing::warn!(
                     "refused a second process as node {}: {place} was started with a copy of the data \
                      directory",
@@ -158,7 +165,7 @@ impl PeerService {
     }
 
     #[allow(clippy::result_large_err, reason = "the error type of tonic")]
-    fn answer_probe(&self, asker: BrokerId) -> Result<ProbeReply, Status> {
+    fn probe_reply(&self, asker: BrokerId) -> Result<ProbeReply, Status> {
         let context = self.context();
         let image = context.image();
         if context.store.cluster_id().is_some() && image.cluster_id.is_none() {
@@ -202,7 +209,7 @@ impl PeerService {
 }
 
 impl Peer for PeerService {
-    type SessionStream = Out<SessionReply>;
+    type SessionStream = ResponseStream<SessionReply>;
 
     async fn session(
         &self,
@@ -245,17 +252,17 @@ impl Peer for PeerService {
         }
         let asker = BrokerId(request.broker_id);
         context.wiped_nodes.note_attempt(&context.image(), asker, &request.new_directory);
-        Ok(Response::new(self.answer_probe(asker)?))
+        Ok(Response::new(self.probe_reply(asker)?))
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
-        Ok(Response::new(crate::health::delays::answer(self.context(), request.get_ref())))
+        Ok(Response::new(crate::health::delays::respond_to_ping(self.context(), request.get_ref())))
     }
 
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<ProbeReply>, Status> {
         let asker = request.into_inner();
         self.note_asker(&asker);
-        Ok(Response::new(self.answer_probe(BrokerId(asker.broker_id))?))
+        Ok(Response::new(self.probe_reply(BrokerId(asker.broker_id))?))
     }
 
     async fn forget(&self, request: Request<ForgetRequest>) -> Result<Response<ForgetReply>, Status> {
@@ -269,7 +276,7 @@ impl Peer for PeerService {
     }
 
     async fn log_ends(&self, request: Request<LogEndsRequest>) -> Result<Response<LogEndsReply>, Status> {
-        Ok(Response::new(log_ends::answer(&self.broker, request.get_ref())))
+        Ok(Response::new(log_ends::respond(&self.broker, request.get_ref())))
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
@@ -289,7 +296,7 @@ impl Peer for PeerService {
         &self,
         request: Request<CheckBucketRequest>,
     ) -> Result<Response<CheckBucketReply>, Status> {
-        Ok(Response::new(bucket::answer(self.context(), request.get_ref()).await))
+        Ok(Response::new(bucket::respond(self.context(), request.get_ref()).await))
     }
 
     async fn read_range(
@@ -308,7 +315,7 @@ impl Peer for PeerService {
 
     async fn link(&self, request: Request<LinkCall>) -> Result<Response<LinkReply>, Status> {
         Ok(Response::new(LinkReply {
-            response: steer::nodes::answer(&self.links, request.into_inner()).await?,
+            answer: control::nodes::respond(&self.links, request.into_inner()).await?,
         }))
     }
 
@@ -316,7 +323,7 @@ impl Peer for PeerService {
         &self,
         request: Request<WriteLettersRequest>,
     ) -> Result<Response<WriteLettersReply>, Status> {
-        letters::append(&self.broker, request.into_inner()).await.map(Response::new)
+        dead_letters::append(&self.broker, request.into_inner()).await.map(Response::new)
     }
 
     async fn forward_outcomes(
@@ -327,7 +334,7 @@ impl Peer for PeerService {
     }
 
     async fn queues(&self, request: Request<QueuesRequest>) -> Result<Response<QueuesReply>, Status> {
-        status::answer(&self.broker, &self.shares, request.into_inner()).await.map(Response::new)
+        status::respond(&self.broker, &self.shares, request.into_inner()).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

@@ -574,7 +574,7 @@ pub mod link_call {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
     #[prost(bytes = "bytes", tag = "1")]
-    pub response: ::prost::bytes::Bytes,
+    pub answer: ::prost::bytes::Bytes,
 }
 /// To the leader of a dead-letter topic's partition: a batch to append with acks=all. Failures are a status.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
