@@ -17,7 +17,7 @@
 use crate::client::Client;
 use crate::connection::MAX_MESSAGE_BYTES;
 use crate::error::Error;
-use crate::gateway::Behalf;
+use crate::gateway::OnBehalfOf;
 use crate::inner::Inner;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -124,7 +124,7 @@ impl Inner {
     pub(crate) fn suspect_address(&self, address: &str) {
         // With a connector of the program's own, addresses need not mean what they mean in the network.
         if self.options.real_network && self.health.addresses.note_failure(address, Instant::now()) {
-            tokio::spawn(check(self.acting_for(Behalf::Own)));
+            tokio::spawn(check(self.acting_for(OnBehalfOf::Own)));
         }
     }
 

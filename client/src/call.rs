@@ -8,7 +8,7 @@ use crate::backoff::Backoff;
 use crate::connection::{Channel, Connection, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::inner::{Inner, METADATA_TIMEOUT};
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{TopicId, millis};
 use futures::future::BoxFuture;
 use std::any::Any;
@@ -23,7 +23,7 @@ const COORDINATORS_MAX: usize = 4096;
 /// The broker that a call needs.
 #[derive(Clone, Copy)]
 pub(crate) enum Via<'a> {
-    /// Any broker that answers.
+    /// Any broker that responds.
     Any,
     /// Any broker that has the service of the call. It looks topics up in the newest metadata. The one with the given
     /// address is asked first.
@@ -48,10 +48,10 @@ pub(crate) enum Effect {
 pub(crate) type CallFuture<T> = BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>;
 
 /// A response that can carry an error for the whole call.
-pub(crate) trait Answer: Any + Send {
+pub(crate) trait CallResponse: Any + Send {
     fn error(&self) -> Option<&v1::Error>;
 
-    /// Whether the broker leaves the call to another one. The response of the last broker counts all the same.
+    /// Whether the broker leaves the call to another one. The last broker's response is returned even so.
     fn defers(&self) -> bool {
         false
     }
@@ -62,17 +62,17 @@ pub(crate) trait Answer: Any + Send {
     }
 }
 
-macro_rules! responses {
+macro_rules! impl_call_response {
     ($($name:ident),* $(,)?) => {
-        $(impl $crate::call::Answer for v1::$name {
+        $(impl $crate::call::CallResponse for v1::$name {
             fn error(&self) -> Option<&v1::Error> {
                 self.error.as_ref()
             }
         })*
     };
 }
-pub(crate) use answers;
-responses!(
+pub(crate) use impl_call_response;
+impl_call_response!(
     InitProducerIdResponse,
     DeleteRecordsResponse,
     CreateTopicResponse,
@@ -93,7 +93,7 @@ responses!(
     DescribeGroupResponse,
 );
 
-impl Answer for v1::ListOffsetsResponse {
+impl CallResponse for v1::ListOffsetsResponse {
     /// [`Inner::call`] follows the leader of the first partition. Callers check the others.
     fn error(&self) -> Option<&v1::Error> {
         self.partitions.first().and_then(|p| p.error.as_ref())
@@ -101,17 +101,17 @@ impl Answer for v1::ListOffsetsResponse {
 }
 
 /// A call whose response type is erased, so that all calls share one copy of the retry loop.
-type AnyCall = BoxFuture<'static, Result<AnyAnswer, tonic::Status>>;
+type AnyCall = BoxFuture<'static, Result<AnyResponse, tonic::Status>>;
 
-struct AnyAnswer(Box<dyn Answer>);
+struct AnyResponse(Box<dyn CallResponse>);
 
 #[inline(never)]
-fn erase<T: Answer>(mut call: CallFuture<T>) -> AnyCall {
-    let erased = |response: tonic::Response<T>| AnyAnswer(Box::new(response.into_inner()));
+fn erase<T: CallResponse>(mut call: CallFuture<T>) -> AnyCall {
+    let erased = |response: tonic::Response<T>| AnyResponse(Box::new(response.into_inner()));
     Box::pin(std::future::poll_fn(move |context| call.as_mut().poll(context).map_ok(erased)))
 }
 
-fn restore<T: Answer>(response: AnyAnswer) -> T {
+fn restore<T: CallResponse>(response: AnyResponse) -> T {
     *(response.0 as Box<dyn Any>).downcast().expect("an answer has the type of its call")
 }
 
@@ -120,7 +120,7 @@ fn attempt<'a>(
     address: &'a str,
     timeout: Duration,
     call: AnyCall,
-) -> BoxFuture<'a, Result<AnyAnswer>> {
+) -> BoxFuture<'a, Result<AnyResponse>> {
     Box::pin(async move {
         let outcome = tokio::select! {
             biased;
@@ -217,7 +217,7 @@ impl Inner {
     }
 
     /// Makes one call to one broker. If no response arrives within `timeout`, the outcome is unknown.
-    pub(crate) async fn call_once<T: Answer>(
+    pub(crate) async fn call_once<T: CallResponse>(
         &self,
         address: &str,
         timeout: Duration,
@@ -226,7 +226,7 @@ impl Inner {
         self.call_connection(address, timeout, |connection| call(connection.wire)).await
     }
 
-    pub(crate) async fn call_connection<T: Answer>(
+    pub(crate) async fn call_connection<T: CallResponse>(
         &self,
         address: &str,
         timeout: Duration,
@@ -237,7 +237,7 @@ impl Inner {
 
     /// Makes a call with retries until the operation time-out, following leaders and coordinators. `call`
     /// receives the leader epoch that is known for a partition, or -1.
-    pub(crate) async fn call<T: Answer>(
+    pub(crate) async fn call<T: CallResponse>(
         &self,
         what: String,
         via: Via<'_>,
@@ -247,8 +247,8 @@ impl Inner {
         self.call_until(self.deadline(), via, effect, call).await.map_err(|error| error.context(what))
     }
 
-    /// Like [`call`](Self::call) for a service that only newer releases have, and that any broker answers.
-    pub(crate) async fn call_service<T: Answer>(
+    /// Like [`call`](Self::call) for a service that only newer releases have, and that any broker serves.
+    pub(crate) async fn call_service<T: CallResponse>(
         &self,
         what: String,
         effect: Effect,
@@ -258,7 +258,7 @@ impl Inner {
     }
 
     /// Like [`call_service`](Self::call_service). The broker at `first` is asked before the others.
-    pub(crate) async fn call_service_at<T: Answer>(
+    pub(crate) async fn call_service_at<T: CallResponse>(
         &self,
         first: Option<&str>,
         what: String,
@@ -271,7 +271,7 @@ impl Inner {
     }
 
     /// Like [`call_service_at`](Self::call_service_at), with retries for `timeout`.
-    pub(crate) async fn call_service_within<T: Answer>(
+    pub(crate) async fn call_service_within<T: CallResponse>(
         &self,
         timeout: Duration,
         first: Option<&str>,
@@ -283,7 +283,7 @@ impl Inner {
         done.map_err(Error::reject_unsupported)
     }
 
-    pub(crate) async fn call_until<T: Answer>(
+    pub(crate) async fn call_until<T: CallResponse>(
         &self,
         deadline: Instant,
         via: Via<'_>,
@@ -293,7 +293,7 @@ impl Inner {
         self.call_with(deadline, via, effect, |connection, epoch| call(connection.wire, epoch)).await
     }
 
-    pub(crate) async fn call_with<T: Answer>(
+    pub(crate) async fn call_with<T: CallResponse>(
         &self,
         deadline: Instant,
         via: Via<'_>,
@@ -310,7 +310,7 @@ impl Inner {
         via: Via<'a>,
         effect: Effect,
         call: &'a (dyn Fn(Connection, i32) -> AnyCall + Sync),
-    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+    ) -> BoxFuture<'a, Result<AnyResponse>> {
         Box::pin(async move {
             let mut backoff = Backoff::new(self.options.retry);
             let mut candidates: Vec<Arc<str>> = Vec::new();
@@ -347,7 +347,7 @@ impl Inner {
                 last = Some(error.clone());
                 let open = error.may_have_happened();
                 tainted |= open;
-                // Only calls that any broker can answer have more candidates.
+                // Only calls that any broker can serve have more candidates.
                 if error.is_of_one_broker() && !candidates.is_empty() {
                     continue;
                 }
@@ -414,7 +414,7 @@ impl Inner {
                 Ok((address, -1, None))
             }
             Via::Leader(name, partition) => {
-                let topic = self.resolve(name, Need::partition(partition)).await?;
+                let topic = self.resolve(name, TopicRequirements::partition(partition)).await?;
                 let routed = self.route(name, partition);
                 let address = routed.as_ref().and_then(|r| self.broker_address(r.broker));
                 match (address, routed) {

@@ -3,7 +3,7 @@
 use crate::call::{Effect, Via};
 use crate::deadline;
 use crate::error::{Error, ErrorCode, Result};
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{OffsetAndMetadata, TopicId, TopicPartition, id_bytes, id_from};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -58,26 +58,26 @@ impl crate::inner::Inner {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<v1::TopicPartitions>> {
-        self.resolve_all(partitions, Need::CURRENT).await
+        self.resolve_all(partitions, TopicRequirements::CURRENT).await
     }
 
     fn resolve_all<'a>(
         &'a self,
         partitions: &'a [TopicPartition],
-        need: Need,
+        requirements: TopicRequirements,
     ) -> BoxFuture<'a, Result<Vec<v1::TopicPartitions>>> {
         Box::pin(async move {
             let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
             for tp in partitions {
                 by_topic.entry(&tp.topic).or_default().push(tp.partition);
             }
-            let names = by_topic.keys().filter(|_| need.current).map(|name| (*name).into()).collect();
+            let names = by_topic.keys().filter(|_| requirements.current).map(|name| (*name).into()).collect();
             let current = self.current_ids(names).await?;
             let mut topics = Vec::with_capacity(by_topic.len());
             for (name, partitions) in by_topic {
                 let id = match current.get(name) {
                     Some(id) => *id,
-                    None => self.resolve(name, need).await?.id,
+                    None => self.resolve(name, requirements).await?.id,
                 };
                 topics.push(v1::TopicPartitions { topic_id: id_bytes(id), partitions });
             }
@@ -110,7 +110,7 @@ impl crate::inner::Inner {
         require_stable: bool,
     ) -> BoxFuture<'a, Result<FetchedCommits>> {
         Box::pin(async move {
-            let topics = self.resolve_all(partitions, Need::default()).await?;
+            let topics = self.resolve_all(partitions, TopicRequirements::default()).await?;
             let response = self
                 .call(
                     format!("offsets of group {group}"),
@@ -168,7 +168,7 @@ impl crate::inner::Inner {
         for (tp, topic, offset) in offsets {
             let topic = topic.or(current.get(&tp.topic).copied());
             if topic.is_none() && !resolved.contains_key(&*tp.topic) {
-                let found = deadline::until(end, self.resolve(&tp.topic, Need::CURRENT)).await;
+                let found = deadline::until(end, self.resolve(&tp.topic, TopicRequirements::CURRENT)).await;
                 resolved.insert(&tp.topic, found.map(|topic| topic.id));
             }
             let topic = match topic {

@@ -4,7 +4,7 @@
 //! node that advertises the address. If another one responds, the channel is replaced, which resolves the name again.
 
 use crate::error::{Error, Result};
-use crate::login::{ExpectedCluster, Finding, Login};
+use crate::login::{ConnectionDiagnosis, ExpectedCluster, Login};
 use crate::tls::{self, TlsClient};
 use crate::watchdog::Watchdog;
 use futures::future::BoxFuture;
@@ -209,10 +209,10 @@ impl Pool {
             .tcp_nodelay(true);
         let connector = self.connector.clone();
         let tls = self.tls.clone();
-        let finding = Finding::default();
+        let diagnosis = ConnectionDiagnosis::default();
         let timeout = self.connect_timeout;
         let target = address.to_owned();
-        let found = finding.clone();
+        let found = diagnosis.clone();
         let service = tower::service_fn(move |_: Uri| {
             let connector = connector.clone();
             let tls = tls.clone();
@@ -230,7 +230,7 @@ impl Pool {
             }
         });
         let channel = endpoint.connect_with_connector_lazy(service);
-        let channel = Channel::new(channel, self.login.clone(), self.cluster.clone(), finding);
+        let channel = Channel::new(channel, self.login.clone(), self.cluster.clone(), diagnosis);
         let pooled = PooledChannel { channel: channel.clone(), created: Instant::now() };
         channels.by_address.insert(address.into(), pooled);
         Ok(channel)

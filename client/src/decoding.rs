@@ -55,18 +55,18 @@ impl ReadLimits {
         ReadLimits { copies: 2, ..self }
     }
 
-    fn decode(&self, batch: Bytes, from: Offset, is_first: bool) -> Result<DecodedBatch, Undecoded> {
+    fn decode(&self, batch: Bytes, from: Offset, is_first: bool) -> Result<DecodedBatch, DecodeError> {
         let small = DecodeLimits { max_decompressed_bytes: self.part_bytes.max(batch.len()) };
         let (decoded, held) = match decode_batch(batch.clone(), small) {
             Ok(decoded) if self.header_bytes(&decoded).is_none() => return Ok(decoded),
             // The limit also bounds the window of zstd, which reports that as damage.
             Ok(_) | Err(BatchError::DecompressedTooLarge { .. } | BatchError::Decompression { .. }) => {
-                let _turn = self.decoders.try_acquire().ok().filter(|_| is_first).ok_or(Undecoded::Busy)?;
-                let mut part = Err(Undecoded::Busy);
+                let _turn = self.decoders.try_acquire().ok().filter(|_| is_first).ok_or(DecodeError::Busy)?;
+                let mut part = Err(DecodeError::Busy);
                 (self.run_long)(&mut || part = self.part(&batch, from, self.part_bytes));
                 part?
             }
-            Err(error) => return Err(Undecoded::Batch(error)),
+            Err(error) => return Err(DecodeError::Batch(error)),
         };
         let held_bytes = held.as_ref().map_or(0, |held| held.num_permits() * UNIT);
         let for_headers =
@@ -83,14 +83,14 @@ impl ReadLimits {
         batch: &[u8],
         from: Offset,
         size: usize,
-    ) -> Result<(DecodedBatch, Option<OwnedSemaphorePermit>), Undecoded> {
+    ) -> Result<(DecodedBatch, Option<OwnedSemaphorePermit>), DecodeError> {
         let mut held = Ok(None);
         let part = decode_part(batch, from, size, DECODE_LIMITS, &mut |bytes| {
             held = self.take(bytes * self.copies, 0).map(Some);
             held.is_ok()
         });
         let held = held?;
-        let part = part.map_err(Undecoded::Batch)?;
+        let part = part.map_err(DecodeError::Batch)?;
         // A record with many headers must be alone in its part, or an idle consumer would keep its memory.
         if part.header().count() > 1 && self.header_bytes(&part).is_some() {
             return self.part(batch, from, size / HEADER_BYTES);
@@ -111,12 +111,12 @@ impl ReadLimits {
     }
 
     /// Takes shared memory for a record that already has `held` bytes of it.
-    fn take(&self, bytes: usize, held: usize) -> Result<OwnedSemaphorePermit, Undecoded> {
+    fn take(&self, bytes: usize, held: usize) -> Result<OwnedSemaphorePermit, DecodeError> {
         let needed = bytes.saturating_add(held);
         let limit = self.memory_bytes;
         let units = u32::try_from(bytes.div_ceil(UNIT)).ok().filter(|_| needed <= limit);
-        let units = units.ok_or(Undecoded::TooLarge { needed, limit })?;
-        self.memory.clone().try_acquire_many_owned(units).map_err(|_| Undecoded::Busy)
+        let units = units.ok_or(DecodeError::TooLarge { needed, limit })?;
+        self.memory.clone().try_acquire_many_owned(units).map_err(|_| DecodeError::Busy)
     }
 }
 
@@ -130,7 +130,7 @@ impl Client {
 }
 
 /// The reason why a batch was not decoded.
-pub(crate) enum Undecoded {
+pub(crate) enum DecodeError {
     Batch(BatchError),
     /// A later read can decode it.
     Busy,
@@ -141,15 +141,15 @@ pub(crate) enum Undecoded {
     },
 }
 
-impl Undecoded {
+impl DecodeError {
     pub(crate) fn into_error(self, tp: &TopicPartition, offset: i64) -> Error {
         let error = match self {
-            Undecoded::Batch(error) => return crate::read::damaged(tp, offset, &error),
-            Undecoded::Busy => {
+            DecodeError::Batch(error) => return crate::read::damaged(tp, offset, &error),
+            DecodeError::Busy => {
                 let why = "other reads hold the memory for large batches";
                 Error::new(ErrorKind::Broker(ErrorCode::Throttled), why).with_reason(Reason::ReadMemoryInUse)
             }
-            Undecoded::TooLarge { needed, limit } => {
+            DecodeError::TooLarge { needed, limit } => {
                 let why = format!("a record needs {needed} bytes of memory, and the limit is {limit}");
                 Error::new(ErrorKind::RecordTooLarge, why)
             }
@@ -165,10 +165,15 @@ pub(crate) struct Decoding(Option<ReadLimits>);
 impl Decoding {
     /// Returns the batch, or its part that begins at `from`; the header tells where that ends. A large batch is decoded
     /// only for the first record of a read.
-    pub(crate) fn decode(&self, batch: Bytes, from: i64, is_first: bool) -> Result<DecodedBatch, Undecoded> {
+    pub(crate) fn decode(
+        &self,
+        batch: Bytes,
+        from: i64,
+        is_first: bool,
+    ) -> Result<DecodedBatch, DecodeError> {
         match &self.0 {
             Some(limits) => limits.decode(batch, Offset(from), is_first),
-            None => decode_batch(batch, DECODE_LIMITS).map_err(Undecoded::Batch),
+            None => decode_batch(batch, DECODE_LIMITS).map_err(DecodeError::Batch),
         }
     }
 

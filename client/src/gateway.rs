@@ -17,7 +17,7 @@ use tonic::codegen::http::HeaderValue;
 
 /// The user whose permissions limit the calls of a client.
 #[derive(Clone)]
-pub(crate) enum Behalf {
+pub(crate) enum OnBehalfOf {
     /// Only the client's own user.
     Own,
     /// Also the caller in this header.
@@ -26,12 +26,12 @@ pub(crate) enum Behalf {
     Nobody,
 }
 
-impl Behalf {
+impl OnBehalfOf {
     pub(crate) fn apply(&self, channel: Channel) -> Result<Channel> {
         match self {
-            Behalf::Own => Ok(channel),
-            Behalf::Caller(header) => Ok(channel.for_caller(header.clone())),
-            Behalf::Nobody => {
+            OnBehalfOf::Own => Ok(channel),
+            OnBehalfOf::Caller(header) => Ok(channel.for_caller(header.clone())),
+            OnBehalfOf::Nobody => {
                 let error = Error::new(ErrorKind::Broker(ErrorCode::AccessDenied), "the call has no caller");
                 Err(error.with_reason(Reason::CallerDenied))
             }
@@ -52,17 +52,17 @@ impl Client {
         let request = request.to_owned();
         let caller = v1::GatewayCaller { principal, host, request, must_decide };
         let header = HeaderValue::try_from(STANDARD_NO_PAD.encode(caller.encode_to_vec()));
-        self.acting_for(header.map_or(Behalf::Nobody, Behalf::Caller))
+        self.acting_for(header.map_or(OnBehalfOf::Nobody, OnBehalfOf::Caller))
     }
 
     /// Returns a client whose calls are all refused.
     #[doc(hidden)]
     pub fn on_behalf_of_nobody(&self) -> Client {
-        self.acting_for(Behalf::Nobody)
+        self.acting_for(OnBehalfOf::Nobody)
     }
 
-    fn acting_for(&self, behalf: Behalf) -> Client {
-        Client { inner: Arc::new(self.inner.acting_for(behalf)), ..self.clone() }
+    fn acting_for(&self, on_behalf_of: OnBehalfOf) -> Client {
+        Client { inner: Arc::new(self.inner.acting_for(on_behalf_of)), ..self.clone() }
     }
 }
 
@@ -104,7 +104,7 @@ impl Admin {
     /// Whether its calls are for the client's own user, and not [for another](Client::on_behalf_of).
     #[doc(hidden)]
     pub fn acts_for_itself(&self) -> bool {
-        matches!(self.client.inner.behalf, Behalf::Own)
+        matches!(self.client.inner.on_behalf_of, OnBehalfOf::Own)
     }
 
     /// Counts bytes for the quota of a caller. A node of an older release refuses nothing, and delays its response

@@ -46,7 +46,7 @@ pub(crate) struct Health {
     retries: Mutex<Option<Retries>>,
     pub(crate) fenced: crate::silence::FencedBrokers,
     /// Set while the latest metadata is from a broker that is cut off.
-    pub(crate) unconfirmed: Mutex<Option<crate::unconfirmed::Unconfirmed>>,
+    pub(crate) unconfirmed: Mutex<Option<crate::unconfirmed::UnconfirmedBroker>>,
     pub(crate) addresses: crate::advertised::Addresses,
 }
 

@@ -4,7 +4,7 @@
 use crate::backoff::{Backoff, BackoffPolicy, fork};
 use crate::connection::{Connection, Pool, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::gateway::Behalf;
+use crate::gateway::OnBehalfOf;
 use crate::health::Health;
 use crate::metadata::{Metadata, Route, TopicDescription};
 use crate::types::TopicId;
@@ -47,7 +47,7 @@ pub(crate) struct Options {
 #[derive(Clone)]
 pub(crate) struct Inner {
     pub(crate) state: Arc<State>,
-    pub(crate) behalf: Behalf,
+    pub(crate) on_behalf_of: OnBehalfOf,
 }
 
 impl std::ops::Deref for Inner {
@@ -111,11 +111,11 @@ impl State {
 
 impl Inner {
     pub(crate) fn new(options: Options, pool: Pool, clock: Clock) -> Self {
-        Inner { state: Arc::new(State::new(options, pool, clock)), behalf: Behalf::Own }
+        Inner { state: Arc::new(State::new(options, pool, clock)), on_behalf_of: OnBehalfOf::Own }
     }
 
-    pub(crate) fn acting_for(&self, behalf: Behalf) -> Self {
-        Inner { state: self.state.clone(), behalf }
+    pub(crate) fn acting_for(&self, on_behalf_of: OnBehalfOf) -> Self {
+        Inner { state: self.state.clone(), on_behalf_of }
     }
 
     /// Returns a copy without connections for use in another runtime, or `None` if the connector may not work
@@ -127,7 +127,7 @@ impl Inner {
         let mut renewed = State::new(self.options.clone(), self.pool.for_new_runtime(), self.clock.clone());
         renewed.commits = self.commits.clone();
         *renewed.metadata.lock() = self.metadata.lock().clone();
-        Some(Inner { state: Arc::new(renewed), behalf: self.behalf.clone() })
+        Some(Inner { state: Arc::new(renewed), on_behalf_of: self.on_behalf_of.clone() })
     }
 
     /// Returns the sequence number of a new commit, from 1 on.
@@ -143,7 +143,7 @@ impl Inner {
     pub(crate) fn connection(&self, address: &str) -> Result<Connection> {
         let node = self.metadata.lock().broker_at(address);
         let channel = self.pool.get(address)?.for_node(node);
-        Ok(Connection::new(self.behalf.apply(channel)?))
+        Ok(Connection::new(self.on_behalf_of.apply(channel)?))
     }
 
     pub(crate) fn wire(&self, address: &str) -> Result<Wire> {
@@ -351,7 +351,7 @@ impl Inner {
                 refreshes.begun
             };
             // The callers of a gateway share the result.
-            let own = self.acting_for(Behalf::Own);
+            let own = self.acting_for(OnBehalfOf::Own);
             let more = more.to_vec();
             self.one_at_a_time(async move { own.refresh_after(before, &more).await }).await
         })
@@ -407,7 +407,7 @@ impl Inner {
     }
 }
 
-/// Whether a shared answer covers each of `topics`. A failure is the same for all callers.
+/// Whether a shared response covers each of `topics`. A failure is the same for all callers.
 fn has_topics(result: &Result<Arc<v1::MetadataResponse>>, topics: &[String]) -> bool {
     let has =
         |response: &v1::MetadataResponse, name: &String| response.topics.iter().any(|t| t.name == *name);

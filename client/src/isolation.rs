@@ -68,12 +68,12 @@ pub(crate) fn readable_end(result: &v1::FetchPartitionResult) -> i64 {
 
 /// The aborted transactions of one fetch result, ordered by producer and first offset.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Aborted(Vec<v1::AbortedTransaction>);
+pub(crate) struct AbortedTransactions(Vec<v1::AbortedTransaction>);
 
-impl Aborted {
+impl AbortedTransactions {
     pub(crate) fn new(mut transactions: Vec<v1::AbortedTransaction>) -> Self {
         transactions.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.first_offset));
-        Aborted(transactions)
+        AbortedTransactions(transactions)
     }
 
     /// Whether the batch is a marker or belongs to an aborted transaction.
@@ -123,18 +123,18 @@ mod tests {
     fn only_the_batches_of_the_aborted_transactions_are_hidden() {
         let (batches, mut transactions) = interleaved();
         transactions.reverse();
-        let shown = |aborted: Aborted| {
+        let shown = |aborted: AbortedTransactions| {
             let shown = BatchIter::new(&batches).flatten().filter(|(header, _)| !aborted.hides(header));
             shown.map(|(header, _)| header.base_offset().get()).collect::<Vec<_>>()
         };
-        assert_eq!(shown(Aborted::new(transactions)), [1, 2, 6]);
-        assert_eq!(shown(Aborted::default()), [0, 1, 2, 3, 6, 8]);
+        assert_eq!(shown(AbortedTransactions::new(transactions)), [1, 2, 6]);
+        assert_eq!(shown(AbortedTransactions::default()), [0, 1, 2, 3, 6, 8]);
     }
 
     #[test]
     fn blanked_batches_keep_their_offsets_and_damage_stays_visible() {
         let (batches, transactions) = interleaved();
-        let aborted = Aborted::new(transactions);
+        let aborted = AbortedTransactions::new(transactions);
         let blanked = aborted.blank(batches.clone());
         let headers: Vec<_> = BatchIter::new(&blanked)
             .map(|batch| validate_batch(batch.unwrap().1, BatchLimits::log(usize::MAX)).unwrap())

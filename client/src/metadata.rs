@@ -1,7 +1,7 @@
-//! The client's view of the cluster: brokers, topics and leaders. Pure: answers go in, routes come out.
+//! The client's view of the cluster: brokers, topics and leaders. Pure: responses go in, routes come out.
 //!
 //! Invariants (hazard 26): a response older than the newest one (by `metadata_index`) changes nothing. The
-//! leader epoch known for a partition of a topic id never decreases. The leader named in a NOT_LEADER answer
+//! leader epoch known for a partition of a topic id never decreases. The leader named in a NOT_LEADER response
 //! is used like a response if its epoch is newer.
 
 use crate::error::{Error, ErrorCode, LeaderHint, Result};
@@ -319,7 +319,7 @@ mod tests {
         v1::BrokerInfo { id, grpc: format!("node-{id}:7070"), ..Default::default() }
     }
 
-    fn answer(index: u64, id: u8, leader: Option<u64>, epoch: i32) -> v1::MetadataResponse {
+    fn metadata_response(index: u64, id: u8, leader: Option<u64>, epoch: i32) -> v1::MetadataResponse {
         v1::MetadataResponse {
             cluster_id: "c".into(),
             metadata_index: index,
@@ -361,33 +361,33 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_older_than_one_seen_changes_nothing() {
+    fn a_response_older_than_one_seen_changes_nothing() {
         let mut metadata = Metadata::default();
-        assert!(metadata.update(&answer(10, 1, Some(1), 4)).unwrap());
-        assert!(!metadata.update(&answer(9, 1, Some(2), 5)).unwrap());
+        assert!(metadata.update(&metadata_response(10, 1, Some(1), 4)).unwrap());
+        assert!(!metadata.update(&metadata_response(9, 1, Some(2), 5)).unwrap());
         assert_eq!(metadata.route("t", 0), Some(Route { broker: 1, leader_epoch: 4 }));
     }
 
     #[test]
     fn a_leader_hint_with_a_newer_epoch_applies_until_the_metadata_is_newer() {
         let mut metadata = Metadata::default();
-        metadata.update(&answer(10, 1, Some(1), 4)).unwrap();
+        metadata.update(&metadata_response(10, 1, Some(1), 4)).unwrap();
         assert!(!metadata.hint(id(1), 0, &hint(2, 4)), "the same epoch says nothing new");
         assert!(!metadata.hint(id(1), 0, &hint(2, 3)));
         assert!(!metadata.hint(id(1), 0, &hint(9, 5)), "an unknown broker cannot be asked");
         assert!(metadata.hint(id(1), 0, &hint(2, 5)));
         assert_eq!(metadata.route("t", 0), Some(Route { broker: 2, leader_epoch: 5 }));
-        metadata.update(&answer(11, 1, Some(1), 4)).unwrap();
+        metadata.update(&metadata_response(11, 1, Some(1), 4)).unwrap();
         assert_eq!(metadata.route("t", 0), Some(Route { broker: 2, leader_epoch: 5 }));
-        metadata.update(&answer(12, 1, Some(3), 6)).unwrap();
+        metadata.update(&metadata_response(12, 1, Some(3), 6)).unwrap();
         assert_eq!(metadata.route("t", 0), Some(Route { broker: 3, leader_epoch: 6 }));
     }
 
     #[test]
     fn a_topic_created_again_under_its_name_starts_over_with_its_epochs() {
         let mut metadata = Metadata::default();
-        metadata.update(&answer(10, 1, Some(1), 4)).unwrap();
-        metadata.update(&answer(11, 2, Some(2), 0)).unwrap();
+        metadata.update(&metadata_response(10, 1, Some(1), 4)).unwrap();
+        metadata.update(&metadata_response(11, 2, Some(2), 0)).unwrap();
         assert_eq!(metadata.route("t", 0), Some(Route { broker: 2, leader_epoch: 0 }));
         assert!(metadata.topic_by_id(id(1)).is_none() && metadata.topic_by_id(id(2)).is_some());
         assert!(!metadata.hint(id(1), 0, &hint(3, 5)), "a late refusal is about the deleted topic");
@@ -397,8 +397,8 @@ mod tests {
     #[test]
     fn a_topic_reported_as_unknown_is_forgotten() {
         let mut metadata = Metadata::default();
-        metadata.update(&answer(10, 1, Some(1), 4)).unwrap();
-        let mut gone = answer(11, 1, None, 0);
+        metadata.update(&metadata_response(10, 1, Some(1), 4)).unwrap();
+        let mut gone = metadata_response(11, 1, None, 0);
         gone.topics[0].error =
             Some(v1::Error { code: v1::ErrorCode::UnknownTopicOrPartition as i32, ..Default::default() });
         metadata.update(&gone).unwrap();
@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn a_topic_without_partitions_is_an_error() {
-        let mut described = answer(10, 1, Some(1), 4);
+        let mut described = metadata_response(10, 1, Some(1), 4);
         described.topics[0].partitions.clear();
         let mut metadata = Metadata::default();
         metadata.update(&described).unwrap();
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn the_batch_size_in_force_comes_from_the_broker_or_else_from_the_topic() {
-        let mut described = answer(10, 1, Some(1), 4);
+        let mut described = metadata_response(10, 1, Some(1), 4);
         let mut limit = |bytes, configured: Option<&str>| {
             let topic = &mut described.topics[0];
             topic.max_message_bytes = bytes;
@@ -433,10 +433,10 @@ mod tests {
     }
 
     #[test]
-    fn another_clusters_answer_is_an_error() {
+    fn another_clusters_response_is_an_error() {
         let mut metadata = Metadata::default();
-        metadata.update(&answer(10, 1, Some(1), 4)).unwrap();
-        let mut other = answer(11, 1, Some(1), 4);
+        metadata.update(&metadata_response(10, 1, Some(1), 4)).unwrap();
+        let mut other = metadata_response(11, 1, Some(1), 4);
         other.cluster_id = "other".into();
         assert!(metadata.update(&other).is_err());
     }

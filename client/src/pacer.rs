@@ -20,9 +20,9 @@ const STRIDE_MAX: u8 = 16;
 const FAST: Duration = Duration::from_micros(100);
 
 /// Set once the scheduler has had a turn.
-struct Turned(AtomicBool);
+struct YieldFlag(AtomicBool);
 
-impl Wake for Turned {
+impl Wake for YieldFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -31,7 +31,7 @@ impl Wake for Turned {
 /// Decides when a source of records yields although it has one. It does so only if the application has not yielded
 /// elsewhere, so a caller that polls once and gives up still gets its records.
 pub(crate) struct Pacer {
-    turned: Arc<Turned>,
+    turned: Arc<YieldFlag>,
     slice_start: Instant,
     last_look: Instant,
     stride: u8,
@@ -42,7 +42,7 @@ pub(crate) struct Pacer {
 impl Default for Pacer {
     fn default() -> Self {
         let now = Instant::now();
-        let turned = Arc::new(Turned(AtomicBool::new(true)));
+        let turned = Arc::new(YieldFlag(AtomicBool::new(true)));
         Pacer { turned, slice_start: now, last_look: now, stride: 0, calls_left: 0, turns_left: 0 }
     }
 }

@@ -23,7 +23,7 @@ const TOPICS_MAX: usize = 1000;
 
 /// The requirements of a caller of [`Inner::resolve`].
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Need {
+pub(crate) struct TopicRequirements {
     /// A partition that the topic must have.
     pub(crate) partition: Option<i32>,
     /// Checks a cached entry with the cluster. For calls that keep one topic id through all their attempts.
@@ -32,11 +32,12 @@ pub(crate) struct Need {
     pub(crate) create: bool,
 }
 
-impl Need {
-    pub(crate) const CURRENT: Need = Need { partition: None, current: true, create: false };
+impl TopicRequirements {
+    pub(crate) const CURRENT: TopicRequirements =
+        TopicRequirements { partition: None, current: true, create: false };
 
-    pub(crate) fn partition(partition: i32) -> Need {
-        Need { partition: Some(partition), ..Need::default() }
+    pub(crate) fn partition(partition: i32) -> TopicRequirements {
+        TopicRequirements { partition: Some(partition), ..TopicRequirements::default() }
     }
 
     pub(crate) fn is_met_by(self, topic: &TopicDescription) -> bool {
@@ -47,13 +48,18 @@ impl Need {
 impl Inner {
     /// Returns a topic from the cache, or looks it up.
     pub(crate) async fn topic(&self, name: &str, create: bool) -> Result<Arc<TopicDescription>> {
-        self.resolve(name, Need { create, ..Need::default() }).await
+        self.resolve(name, TopicRequirements { create, ..TopicRequirements::default() }).await
     }
 
     /// Returns a cached topic that meets the need and is younger than `metadata_max_age`.
-    pub(crate) fn cached(&self, name: &str, need: Need) -> Option<Arc<TopicDescription>> {
+    pub(crate) fn cached(
+        &self,
+        name: &str,
+        requirements: TopicRequirements,
+    ) -> Option<Arc<TopicDescription>> {
         let metadata = self.metadata.lock();
-        let topic = metadata.topic(name).filter(|topic| !need.current && need.is_met_by(topic))?;
+        let topic =
+            metadata.topic(name).filter(|topic| !requirements.current && requirements.is_met_by(topic))?;
         (metadata.described_at(name)?.elapsed() < self.options.metadata_max_age).then_some(topic)
     }
 
@@ -61,7 +67,7 @@ impl Inner {
     pub(crate) fn resolve<'a>(
         &'a self,
         name: &'a str,
-        need: Need,
+        requirements: TopicRequirements,
     ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
         Box::pin(async move {
             let start = Instant::now();
@@ -69,15 +75,17 @@ impl Inner {
             let mut backoff = Backoff::new(self.options.retry);
             let mut last: Option<Error> = None;
             loop {
-                if let Some(topic) = self.cached(name, need) {
+                if let Some(topic) = self.cached(name, requirements) {
                     return Ok(topic);
                 }
                 let known = self.metadata.lock().topic(name);
-                let confirmed = known.as_ref().is_some_and(|topic| need.current || !need.is_met_by(topic));
-                let asked = tokio::time::timeout_at(deadline, self.ask(name, need, confirmed)).await;
+                let confirmed = known
+                    .as_ref()
+                    .is_some_and(|topic| requirements.current || !requirements.is_met_by(topic));
+                let asked = tokio::time::timeout_at(deadline, self.ask(name, requirements, confirmed)).await;
                 let error = match asked {
-                    Ok(Ok(topic)) if need.is_met_by(&topic) => return Ok(topic),
-                    Ok(Ok(topic)) if confirmed => return Err(no_partition(&topic, need)),
+                    Ok(Ok(topic)) if requirements.is_met_by(&topic) => return Ok(topic),
+                    Ok(Ok(topic)) if confirmed => return Err(no_partition(&topic, requirements)),
                     // This broker may lag. The topic is cached now, so the next response is a confirmed one.
                     Ok(Ok(_)) => continue,
                     Ok(Err(error)) => error,
@@ -92,9 +100,9 @@ impl Inner {
                     if start.elapsed() >= UNKNOWN_TOPIC_WAIT {
                         return Err(error);
                     }
-                } else if let Some(topic) =
-                    known.filter(|topic| error.is_retriable() && !need.current && need.is_met_by(topic))
-                {
+                } else if let Some(topic) = known.filter(|topic| {
+                    error.is_retriable() && !requirements.current && requirements.is_met_by(topic)
+                }) {
                     // The old entry is worth an attempt: brokers refuse an id or a leader epoch that is out of date.
                     return Ok(topic);
                 }
@@ -147,18 +155,23 @@ impl Inner {
     }
 
     /// Asks the brokers once.
-    async fn ask(&self, name: &str, need: Need, confirmed: bool) -> Result<Arc<TopicDescription>> {
+    async fn ask(
+        &self,
+        name: &str,
+        requirements: TopicRequirements,
+        confirmed: bool,
+    ) -> Result<Arc<TopicDescription>> {
         if confirmed {
-            self.ask_alone(name, need, true).await?;
-        } else if need.create {
+            self.ask_alone(name, requirements, true).await?;
+        } else if requirements.create {
             let inner = self.clone();
             let name = name.to_owned();
-            self.one_at_a_time(async move { inner.ask_alone(&name, need, false).await }).await?;
+            self.one_at_a_time(async move { inner.ask_alone(&name, requirements, false).await }).await?;
         } else {
             let response = self.refreshed(&[name.to_owned()]).await?;
             check_topic(&response, name)?;
         }
-        // A later answer may have replaced the topic, or removed it.
+        // A later response may have replaced the topic, or removed it.
         self.metadata.lock().topic(name).ok_or_else(|| {
             let message = format!("topic {name} does not exist; create it first");
             Error::new(ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition), message)
@@ -166,14 +179,14 @@ impl Inner {
     }
 
     /// Asks about one topic in a request of its own, because the flags apply to all topics of a request.
-    async fn ask_alone(&self, name: &str, need: Need, confirmed: bool) -> Result<()> {
-        if self.cached(name, need).is_some() {
+    async fn ask_alone(&self, name: &str, requirements: TopicRequirements, confirmed: bool) -> Result<()> {
+        if self.cached(name, requirements).is_some() {
             // Another caller has looked it up in the meantime.
             return Ok(());
         }
         let request = v1::MetadataRequest {
             topics: vec![name.to_owned()],
-            allow_auto_create: need.create,
+            allow_auto_create: requirements.create,
             confirmed,
             ..Default::default()
         };
@@ -189,9 +202,9 @@ fn check_topic(response: &v1::MetadataResponse, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn no_partition(topic: &TopicDescription, need: Need) -> Error {
+fn no_partition(topic: &TopicDescription, requirements: TopicRequirements) -> Error {
     let count = topic.partitions.len();
-    let wanted = need.partition.unwrap_or(-1);
+    let wanted = requirements.partition.unwrap_or(-1);
     Error::invalid(format!("topic {} has {count} partitions, and no partition {wanted}", topic.name))
         .with_reason(Reason::UnknownPartition)
 }

@@ -15,7 +15,7 @@ const SHARED_FOR: Duration = Duration::from_millis(200);
 /// Time for a fenced broker to show that it still works.
 const LAST_CHANCE: Duration = Duration::from_millis(200);
 
-/// The latest answer of another broker, and when it arrived.
+/// The latest response of another broker, and when it arrived.
 pub(crate) type FencedBrokers = tokio::sync::Mutex<Option<(Instant, v1::MetadataResponse)>>;
 
 impl Inner {
@@ -66,8 +66,8 @@ impl Inner {
 
 /// A new broker may have the address of a fenced one.
 fn is_fenced(view: &v1::MetadataResponse, address: &str) -> bool {
-    let there = || view.brokers.iter().filter(|broker| broker.grpc == address);
-    there().next().is_some() && there().all(|broker| broker.fenced)
+    let at_address = || view.brokers.iter().filter(|broker| broker.grpc == address);
+    at_address().next().is_some() && at_address().all(|broker| broker.fenced)
 }
 
 /// A broker with newer metadata than `index` is back in service, and the other one lags or is cut off.

@@ -2,12 +2,12 @@
 //! producer and the consumer each drive their streams from one task.
 //!
 //! ```text
-//!  Closed ──open──► Opening ──answered──► Open ──ended, broken, or a response overdue──► Closed (with a delay)
+//!  Closed ──open──► Opening ──response──► Open ──ended, broken, or a response overdue──► Closed (with a delay)
 //!                      └──────────failed, nothing was sent───────────────────────────────►
 //! ```
 //!
 //! Invariants: requests are sent only on an open stream. When the stream ends, each outstanding request is
-//! reported as lost, once. An overdue answer ends the stream, because later requests must not overtake an
+//! reported as lost, once. An overdue response ends the stream, because later requests must not overtake an
 //! earlier one whose outcome is unknown.
 //!
 //! A frozen broker breaks no connection. While a stream is silent, it asks other brokers about its own. It ends once
@@ -65,11 +65,11 @@ pub(crate) trait Kind: 'static {
 }
 
 pub(crate) enum Event<K: Kind> {
-    Answered {
+    Responded {
         ticket: K::Ticket,
         response: K::Response,
     },
-    /// No answers will arrive for these requests. Their outcome is unknown.
+    /// No responses will arrive for these requests. Their outcome is unknown.
     Lost {
         tickets: Vec<K::Ticket>,
         error: Error,
@@ -81,7 +81,7 @@ pub(crate) enum Event<K: Kind> {
     },
 }
 
-struct Flight<K: Kind> {
+struct InFlightRequest<K: Kind> {
     deadline: Instant,
     ticket: K::Ticket,
 }
@@ -103,7 +103,7 @@ pub(crate) struct BrokerStream<K: Kind> {
     /// Maximum number of outstanding requests, and capacity of the channel into the stream.
     requests_max: usize,
     /// Indexed by request id. Ids grow with time, so the first entry is the oldest.
-    outstanding: BTreeMap<u64, Flight<K>>,
+    outstanding: BTreeMap<u64, InFlightRequest<K>>,
     /// Time for which a healthy broker may hold a request.
     hold: Duration,
     /// Time of the next probe, if the stream is still busy and silent then.
@@ -208,7 +208,7 @@ impl<K: Kind> BrokerStream<K> {
             self.probe_at = Instant::now() + self.hold + SILENCE;
         }
         let deadline = deadline + self.throttled_until.saturating_duration_since(Instant::now());
-        self.outstanding.insert(id, Flight { deadline, ticket });
+        self.outstanding.insert(id, InFlightRequest { deadline, ticket });
     }
 
     /// Returns when the stream needs to be polled even if nothing arrives.
@@ -217,7 +217,7 @@ impl<K: Kind> BrokerStream<K> {
             State::Closed { until } => *until,
             _ => {
                 let probe = (self.is_busy() && self.probe.is_none()).then_some(self.probe_at);
-                self.outstanding.values().take(1).map(|flight| flight.deadline).chain(probe).min()
+                self.outstanding.values().take(1).map(|in_flight| in_flight.deadline).chain(probe).min()
             }
         }
     }
@@ -258,7 +258,7 @@ impl<K: Kind> BrokerStream<K> {
         while events.len() < before + max {
             let State::Open { responses, .. } = &mut self.state else { break };
             match Pin::new(&mut **responses).poll_next(cx) {
-                Poll::Ready(Some(Ok(response))) => self.answered(response, now, events),
+                Poll::Ready(Some(Ok(response))) => self.handle_response(response, now, events),
                 Poll::Ready(Some(Err(status))) => {
                     self.lost(Error::from_status(&status, &self.address), now, events)
                 }
@@ -267,7 +267,7 @@ impl<K: Kind> BrokerStream<K> {
                     self.lost(error, now, events);
                 }
                 Poll::Pending => {
-                    if self.outstanding.values().next().is_some_and(|flight| flight.deadline <= now) {
+                    if self.outstanding.values().next().is_some_and(|in_flight| in_flight.deadline <= now) {
                         let error = Error::indeterminate(format!("{} did not respond in time", self.address));
                         self.lost(error, now, events);
                     }
@@ -304,7 +304,7 @@ impl<K: Kind> BrokerStream<K> {
     /// Whether a partition of an outstanding request has another leader than `broker`.
     fn is_replaced(&self, broker: u64) -> bool {
         let metadata = self.inner.metadata.lock();
-        let asked = self.outstanding.values().flat_map(|flight| K::partitions(&flight.ticket));
+        let asked = self.outstanding.values().flat_map(|in_flight| K::partitions(&in_flight.ticket));
         asked
             .filter_map(|(topic, partition)| {
                 metadata.topic_by_id(topic)?.partitions.get(partition as usize)?.leader
@@ -312,22 +312,22 @@ impl<K: Kind> BrokerStream<K> {
             .any(|leader| leader != broker)
     }
 
-    fn answered(&mut self, response: K::Response, now: Instant, events: &mut Vec<Event<K>>) {
+    fn handle_response(&mut self, response: K::Response, now: Instant, events: &mut Vec<Event<K>>) {
         self.backoff.reset();
         self.inner.note_response();
         let id = K::response_id(&response);
         match self.outstanding.remove(&id) {
-            Some(flight) if K::fits(&flight.ticket, &response) => {
+            Some(in_flight) if K::fits(&in_flight.ticket, &response) => {
                 let throttled = K::throttled(&response).min(THROTTLE_MAX);
                 self.throttled_until = now + throttled;
                 self.probe_at = now + throttled.min(PROBE_DELAY_MAX) + self.hold + SILENCE;
                 if !throttled.is_zero() {
-                    self.outstanding.values_mut().for_each(|flight| flight.deadline += throttled);
+                    self.outstanding.values_mut().for_each(|in_flight| in_flight.deadline += throttled);
                 }
-                events.push(Event::Answered { ticket: flight.ticket, response });
+                events.push(Event::Responded { ticket: in_flight.ticket, response });
             }
-            Some(flight) => {
-                self.outstanding.insert(id, flight);
+            Some(in_flight) => {
+                self.outstanding.insert(id, in_flight);
                 let error = Error::protocol(format!(
                     "{} responded for other partitions than requested",
                     self.address
@@ -346,13 +346,13 @@ impl<K: Kind> BrokerStream<K> {
         self.inner.doubt(&self.address);
         self.close(now);
         let tickets =
-            std::mem::take(&mut self.outstanding).into_values().map(|flight| flight.ticket).collect();
+            std::mem::take(&mut self.outstanding).into_values().map(|in_flight| in_flight.ticket).collect();
         events.push(Event::Lost { tickets, error });
     }
 
     /// Ends the stream and returns the tickets of its outstanding requests.
     pub(crate) fn into_outstanding(self) -> Vec<K::Ticket> {
-        self.outstanding.into_values().map(|flight| flight.ticket).collect()
+        self.outstanding.into_values().map(|in_flight| in_flight.ticket).collect()
     }
 
     fn close(&mut self, now: Instant) {

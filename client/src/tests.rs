@@ -60,7 +60,7 @@ async fn consume(client: &Client) -> strandline_client::Result<Option<OffsetAndM
     Ok(place)
 }
 
-/// Compiled only: the broker in memory does not answer these calls.
+/// Compiled only: the broker in memory does not serve these calls.
 #[allow(dead_code)]
 async fn administer(admin: Admin) -> strandline_client::Result<()> {
     admin.create_topic(NewTopic::new("orders").partitions(3).config("retention.ms", "1000")).await?;

@@ -21,13 +21,13 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) type Warn = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The broker whose unconfirmed metadata the client uses.
-pub(crate) struct Unconfirmed {
+pub(crate) struct UnconfirmedBroker {
     address: Arc<str>,
     /// End of the last search for a better response.
     searched_at: Instant,
 }
 
-impl Unconfirmed {
+impl UnconfirmedBroker {
     fn warning(&self) -> String {
         format!(
             "the node at {} is cut off from the majority of its cluster, and no other node has newer metadata or can be \
@@ -84,7 +84,7 @@ impl Inner {
     }
 
     fn note_failed_search(&self, address: &Arc<str>) {
-        let unconfirmed = Unconfirmed { address: address.clone(), searched_at: Instant::now() };
+        let unconfirmed = UnconfirmedBroker { address: address.clone(), searched_at: Instant::now() };
         let warning = unconfirmed.warning();
         let earlier = self.health.unconfirmed.lock().replace(unconfirmed);
         if earlier.is_none() {
@@ -108,7 +108,7 @@ impl Inner {
     }
 
     fn unconfirmed_metadata(&self) -> Option<String> {
-        self.health.unconfirmed.lock().as_ref().map(Unconfirmed::warning)
+        self.health.unconfirmed.lock().as_ref().map(UnconfirmedBroker::warning)
     }
 }
 

@@ -31,34 +31,34 @@ const QUEUED_MAX: usize = 1024;
 const REQUESTS_PER_WRITE: usize = 128;
 
 /// A call that was made, and may have been dropped since.
-struct Reply {
+struct PendingCall {
     to: oneshot::Sender<Result<Bytes, RequestError>>,
     /// The end of its time limit.
     due: Instant,
 }
 
-impl Reply {
-    fn channel(within: Duration) -> (Reply, oneshot::Receiver<Result<Bytes, RequestError>>) {
-        let (to, replied) = oneshot::channel();
-        (Reply { to, due: Instant::now() + within }, replied)
+impl PendingCall {
+    fn channel(within: Duration) -> (PendingCall, oneshot::Receiver<Result<Bytes, RequestError>>) {
+        let (to, receiver) = oneshot::channel();
+        (PendingCall { to, due: Instant::now() + within }, receiver)
     }
 }
 
-struct Outgoing {
+struct OutgoingRequest {
     frame: Bytes,
     correlation: i32,
     /// `None` for a request that has no response.
-    reply: Option<Reply>,
+    pending_call: Option<PendingCall>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedState {
     /// Correlation ids and callers of the written requests, oldest first.
-    pending: Mutex<VecDeque<(i32, Reply)>>,
+    pending: Mutex<VecDeque<(i32, PendingCall)>>,
     is_dead: AtomicBool,
 }
 
-impl Shared {
+impl SharedState {
     /// Fails all calls that wait for a response.
     fn end(&self) {
         self.is_dead.store(true, Relaxed);
@@ -72,9 +72,9 @@ impl Shared {
 /// limit still holds, so that impatient callers do not keep a silent connection alive.
 pub struct Connection {
     client_id: StrBytes,
-    queue: mpsc::Sender<Outgoing>,
+    queue: mpsc::Sender<OutgoingRequest>,
     next_correlation: AtomicI32,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -94,14 +94,16 @@ impl Connection {
     ) -> Connection {
         let (reading, writing) = tokio::io::split(io);
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(SharedState::default());
         let writer = spawn(Box::pin(write(writing, queued, shared.clone())));
         let tasks = [writer, spawn(Box::pin(read(reading, shared.clone())))];
         Connection { client_id: text(client_id), queue, next_correlation: AtomicI32::new(0), shared, tasks }
     }
 
     pub fn is_dead(&self) -> bool {
-        let is_abandoned = |(_, reply): &(i32, Reply)| reply.to.is_closed() && reply.due <= Instant::now();
+        let is_abandoned = |(_, pending_call): &(i32, PendingCall)| {
+            pending_call.to.is_closed() && pending_call.due <= Instant::now()
+        };
         if self.shared.pending.lock().front().is_some_and(is_abandoned) {
             self.shared.end();
         }
@@ -196,17 +198,17 @@ impl Connection {
         decode: impl FnOnce(Bytes) -> Option<T>,
         within: Duration,
     ) -> Result<T, RequestError> {
-        let (reply, replied) = Reply::channel(within);
+        let (pending_call, receiver) = PendingCall::channel(within);
         let encode = |correlation| frame::encode_v0(correlation, key, &self.client_id, body);
-        self.enqueue(self.room(within).await?, &encode, Some(reply))?;
+        self.enqueue(self.room(within).await?, &encode, Some(pending_call))?;
         // The reader has checked the correlation id, which is the whole header.
         let decode = |frame: Bytes| {
             decode(frame.slice(4..)).ok_or_else(|| RequestError::Malformed(format!("{key:?}")))
         };
-        self.response(replied, decode, within).await
+        self.response(receiver, decode, within).await
     }
 
-    async fn room(&self, within: Duration) -> Result<Permit<'_, Outgoing>, RequestError> {
+    async fn room(&self, within: Duration) -> Result<Permit<'_, OutgoingRequest>, RequestError> {
         match self.queue.try_reserve() {
             Ok(room) => Ok(room),
             Err(_) => timeout(within, self.queue.reserve()).await.map_err(not_sent)?.map_err(not_sent),
@@ -215,15 +217,16 @@ impl Connection {
 
     fn exchange<Q: Request>(
         &self,
-        room: Result<Permit<'_, Outgoing>, RequestError>,
+        room: Result<Permit<'_, OutgoingRequest>, RequestError>,
         version: i16,
         request: &Q,
         within: Duration,
     ) -> impl Future<Output = Result<Q::Response, RequestError>> + use<Q> {
-        let (reply, replied) = Reply::channel(within);
+        let (pending_call, receiver) = PendingCall::channel(within);
         let encode = |correlation| frame::encode(correlation, version, &self.client_id, request);
-        let queued = room.and_then(|room| self.enqueue(room, &encode, Some(reply)));
-        let response = self.response(replied, move |bytes| Ok(frame::decode::<Q>(version, bytes)?.1), within);
+        let queued = room.and_then(|room| self.enqueue(room, &encode, Some(pending_call)));
+        let response =
+            self.response(receiver, move |bytes| Ok(frame::decode::<Q>(version, bytes)?.1), within);
         async move {
             queued?;
             response.await
@@ -232,14 +235,14 @@ impl Connection {
 
     fn response<T, D: FnOnce(Bytes) -> Result<T, RequestError>>(
         &self,
-        replied: oneshot::Receiver<Result<Bytes, RequestError>>,
+        receiver: oneshot::Receiver<Result<Bytes, RequestError>>,
         decode: D,
         within: Duration,
     ) -> impl Future<Output = Result<T, RequestError>> + use<T, D> {
         let shared = self.shared.clone();
-        let replied = timeout(within, replied);
+        let receiver = timeout(within, receiver);
         async move {
-            let response = match replied.await {
+            let response = match receiver.await {
                 Ok(Ok(bytes)) => bytes.and_then(decode),
                 Ok(Err(_)) => Err(RequestError::NoResponse("the connection ended".to_owned())),
                 Err(_) => Err(RequestError::NoResponse(format!("not within {within:?}"))),
@@ -252,16 +255,16 @@ impl Connection {
     /// Queues the frame that `encode` returns for the next correlation id.
     fn enqueue(
         &self,
-        room: Permit<'_, Outgoing>,
+        room: Permit<'_, OutgoingRequest>,
         encode: &dyn Fn(i32) -> Result<Bytes, RequestError>,
-        reply: Option<Reply>,
+        pending_call: Option<PendingCall>,
     ) -> Result<(), RequestError> {
         if self.is_dead() {
             return Err(not_sent("the connection has ended"));
         }
         let correlation = self.next_correlation.fetch_add(1, Relaxed);
         let frame = encode(correlation)?;
-        room.send(Outgoing { frame, correlation, reply });
+        room.send(OutgoingRequest { frame, correlation, pending_call });
         Ok(())
     }
 }
@@ -282,18 +285,24 @@ fn not_sent(why: impl ToString) -> RequestError {
     RequestError::NotSent(why.to_string())
 }
 
-async fn write(mut io: impl AsyncWrite + Unpin, mut queued: mpsc::Receiver<Outgoing>, shared: Arc<Shared>) {
+async fn write(
+    mut io: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<OutgoingRequest>,
+    shared: Arc<SharedState>,
+) {
     let mut requests = Vec::new();
     let mut out = Vec::new();
     while queued.recv_many(&mut requests, REQUESTS_PER_WRITE).await > 0 {
         {
             // Callers are registered before the write, because a response may come at once. The check is
-            // under the lock, so that none is added after `Shared::end`.
+            // under the lock, so that none is added after `SharedState::end`.
             let mut pending = shared.pending.lock();
             if shared.is_dead.load(Relaxed) {
                 break;
             }
-            pending.extend(requests.iter_mut().filter_map(|one| Some((one.correlation, one.reply.take()?))));
+            pending.extend(
+                requests.iter_mut().filter_map(|one| Some((one.correlation, one.pending_call.take()?))),
+            );
         }
         out.clear();
         requests.drain(..).for_each(|request| out.extend_from_slice(&request.frame));
@@ -306,17 +315,17 @@ async fn write(mut io: impl AsyncWrite + Unpin, mut queued: mpsc::Receiver<Outgo
 }
 
 /// Reads responses until the stream ends, or one does not belong to the oldest request.
-async fn read(mut io: impl AsyncRead + Unpin, shared: Arc<Shared>) {
+async fn read(mut io: impl AsyncRead + Unpin, shared: Arc<SharedState>) {
     while let Some(frame) = frame::read(&mut io).await {
-        let Some((due, reply)) = shared.pending.lock().pop_front() else { break };
+        let Some((due, pending_call)) = shared.pending.lock().pop_front() else { break };
         let correlation = frame.get(..4).map(|mut bytes| bytes.get_i32());
         if correlation != Some(due) {
             let what = format!("correlation {correlation:?} where {due} was due");
-            let _ = reply.to.send(Err(RequestError::Malformed(what)));
+            let _ = pending_call.to.send(Err(RequestError::Malformed(what)));
             break;
         }
         // The call may have been dropped.
-        let _ = reply.to.send(Ok(frame));
+        let _ = pending_call.to.send(Ok(frame));
     }
     shared.end();
 }

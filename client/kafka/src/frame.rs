@@ -93,16 +93,16 @@ pub async fn read(io: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
 pub fn decode<Q: Request>(version: i16, frame: Bytes) -> Result<(i32, Q::Response), RequestError> {
     let malformed =
         |what: String| RequestError::Malformed(format!("key {} version {version}: {what}", Q::KEY));
-    let failed = |input: &Bounded, error: String| match input.is_spent() {
+    let failed = |input: &BoundedInput, error: String| match input.is_spent() {
         true => malformed(format!("more than {FIELDS_MAX} fields")),
         false => malformed(error),
     };
     // A header has no array.
-    let mut input = Bounded::new(frame, i32::MAX);
+    let mut input = BoundedInput::new(frame, i32::MAX);
     let header = ResponseHeader::decode(&mut input, Q::Response::header_version(version));
     let header = header.map_err(|error| failed(&input, error.to_string()))?;
     let body = input.bytes;
-    let pass = |input: &mut Bounded| {
+    let pass = |input: &mut BoundedInput| {
         let response = Q::Response::decode(input, version);
         let response = response.map_err(|error| failed(input, error.to_string()))?;
         match input.bytes.len() {
@@ -110,11 +110,11 @@ pub fn decode<Q: Request>(version: i16, frame: Bytes) -> Result<(i32, Q::Respons
             left => Err(failed(input, format!("{left} bytes left over"))),
         }
     };
-    let mut input = Bounded::new(body.clone(), body.len().clamp(HARMLESS_LENGTH, FIELDS_MAX) as i32);
+    let mut input = BoundedInput::new(body.clone(), body.len().clamp(HARMLESS_LENGTH, FIELDS_MAX) as i32);
     let mut response = pass(&mut input)?;
     if input.has_clamped {
         drop(response);
-        response = pass(&mut Bounded::new(body, i32::MAX))?;
+        response = pass(&mut BoundedInput::new(body, i32::MAX))?;
     }
     Ok((header.correlation_id, response))
 }
@@ -126,7 +126,7 @@ pub fn decode<Q: Request>(version: i16, frame: Bytes) -> Result<(i32, Q::Respons
 /// A varint is always a length or a tag. It is refused if it exceeds the input, and else lowered below [`FIELDS_MAX`].
 /// A 32-bit integer may also be a value, and is clamped to a number of elements that cannot be read: decoding then
 /// fails if it was the length of an array, and otherwise must be repeated to get the true value.
-struct Bounded {
+struct BoundedInput {
     bytes: Bytes,
     varint_max: u64,
     integer_max: i32,
@@ -138,10 +138,18 @@ struct Bounded {
     fields: usize,
 }
 
-impl Bounded {
-    fn new(bytes: Bytes, integer_max: i32) -> Bounded {
+impl BoundedInput {
+    fn new(bytes: Bytes, integer_max: i32) -> BoundedInput {
         let varint_max = bytes.len().clamp(HARMLESS_LENGTH, RESPONSE_BYTES_MAX as usize) as u64;
-        Bounded { bytes, varint_max, integer_max, has_clamped: false, varint: (0, 0), hidden: 0, fields: 0 }
+        BoundedInput {
+            bytes,
+            varint_max,
+            integer_max,
+            has_clamped: false,
+            varint: (0, 0),
+            hidden: 0,
+            fields: 0,
+        }
     }
 
     fn is_spent(&self) -> bool {
@@ -159,7 +167,7 @@ impl Bounded {
     }
 }
 
-impl Buf for Bounded {
+impl Buf for BoundedInput {
     fn remaining(&self) -> usize {
         self.chunk().len()
     }
@@ -195,7 +203,7 @@ impl Buf for Bounded {
     }
 }
 
-impl ByteBuf for Bounded {
+impl ByteBuf for BoundedInput {
     fn peek_bytes(&mut self, range: Range<usize>) -> Bytes {
         self.bytes.peek_bytes(range)
     }
@@ -221,7 +229,7 @@ mod tests {
     #[test]
     fn the_decoder_sees_no_length_above_the_limit_of_fields() {
         let input = |length: [u8; 4]| {
-            Bounded::new([&length[..], &vec![0; 16 << 20]].concat().into(), FIELDS_MAX as i32)
+            BoundedInput::new([&length[..], &vec![0; 16 << 20]].concat().into(), FIELDS_MAX as i32)
         };
         assert_eq!(input([0, 0xff, 0xff, 0xff]).try_get_i32().ok(), Some(FIELDS_MAX as i32));
         let mut varint = input([0xff, 0xff, 0xff, 0x07]);

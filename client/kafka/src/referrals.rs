@@ -21,10 +21,10 @@ const REFERRALS_MIN: u32 = 3;
 
 /// The responses of one connection that refer to another leader or coordinator, since the last one that served anything.
 #[derive(Debug, Default)]
-pub struct Referrals(Mutex<Option<Series>>);
+pub struct Referrals(Mutex<Option<ReferralStreak>>);
 
 #[derive(Debug)]
-struct Series {
+struct ReferralStreak {
     first: Instant,
     last: Instant,
     count: u32,
@@ -33,8 +33,8 @@ struct Series {
 impl Referrals {
     /// Whether the connection has served nothing, and has referred its client elsewhere for too long.
     pub fn is_misdirected(&self) -> bool {
-        let series = self.0.lock();
-        series.as_ref().is_some_and(|it| it.count >= REFERRALS_MIN && it.last - it.first >= PATIENCE)
+        let streak = self.0.lock();
+        streak.as_ref().is_some_and(|it| it.count >= REFERRALS_MIN && it.last - it.first >= PATIENCE)
     }
 
     /// Notes a response of `kafka-protocol`. Those that any broker can give are ignored.
@@ -93,10 +93,10 @@ impl Referrals {
 
     fn count_referral(&self) {
         let now = Instant::now();
-        let mut series = self.0.lock();
-        let series = series.get_or_insert(Series { first: now, last: now, count: 0 });
-        series.last = now;
-        series.count = series.count.saturating_add(1);
+        let mut streak = self.0.lock();
+        let streak = streak.get_or_insert(ReferralStreak { first: now, last: now, count: 0 });
+        streak.last = now;
+        streak.count = streak.count.saturating_add(1);
     }
 }
 

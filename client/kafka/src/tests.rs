@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 
 const SOON: Duration = Duration::from_secs(1);
 
-/// A connection to a broker that answers each request with the next of these byte strings.
+/// A connection to a broker that responds to each request with the next of these byte strings.
 fn broker(responses: Vec<Vec<u8>>) -> Connection {
     let (client, mut broker) = tokio::io::duplex(1 << 10);
     tokio::spawn(async move {

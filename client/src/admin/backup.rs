@@ -5,7 +5,7 @@
 use super::Admin;
 use crate::call::{Effect, Via};
 use crate::error::{Error, Result};
-use crate::isolation::{Aborted, readable_end};
+use crate::isolation::{AbortedTransactions, readable_end};
 use crate::metadata::TopicDescription;
 use crate::read::out_of_range;
 use crate::types::{TopicPartition, id_bytes, millis};
@@ -131,7 +131,7 @@ impl Admin {
             Some(error) => Err(error),
             None => Ok(StoredBatches {
                 high_watermark: readable_end(&result),
-                batches: Aborted::new(result.aborted).blank(result.batches),
+                batches: AbortedTransactions::new(result.aborted).blank(result.batches),
                 log_start_offset: result.log_start_offset,
             }),
         }

@@ -14,15 +14,15 @@ use strandline_wire::v1;
 pub struct ClusterStatus {
     /// Id of the cluster.
     pub cluster_id: String,
-    /// Id of the node that answered.
+    /// Id of the node that responded.
     pub node_id: u64,
-    /// Software version of the node that answered.
+    /// Software version of the node that responded.
     pub version: String,
     /// Id of the Raft leader, which also runs the controller; `None` if unknown.
     pub raft_leader: Option<u64>,
     /// Raft term.
     pub raft_term: u64,
-    /// Index of the last entry in the Raft log of the node that answered.
+    /// Index of the last entry in the Raft log of the node that responded.
     pub raft_last_index: u64,
     /// Index of the last entry that this node has applied.
     pub raft_applied_index: u64,
@@ -83,7 +83,7 @@ impl Admin {
     /// Returns the metadata version that the cluster uses, and the newest one that all nodes support.
     ///
     /// # Errors
-    /// `REJECTED` if a node does not answer, unless [`upgrade`](Self::upgrade) would leave it out.
+    /// `REJECTED` if a node does not respond, unless [`upgrade`](Self::upgrade) would leave it out.
     pub async fn metadata_versions(&self) -> Result<MetadataVersions> {
         self.ask_upgrade(true).await
     }
@@ -96,7 +96,7 @@ impl Admin {
     /// release to return.
     ///
     /// # Errors
-    /// `REJECTED` if another node does not answer, or if a node runs an older release. If the response was lost, the
+    /// `REJECTED` if another node does not respond, or if a node runs an older release. If the response was lost, the
     /// upgrade [may have happened](crate::Error::may_have_happened).
     pub async fn upgrade(&self) -> Result<MetadataVersions> {
         self.ask_upgrade(false).await
@@ -114,7 +114,7 @@ impl Admin {
         Ok(MetadataVersions { used: response.used, possible: response.possible })
     }
 
-    /// Returns the state of the cluster, from any node that answers.
+    /// Returns the state of the cluster, from any node that responds.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         let response = self
             .client

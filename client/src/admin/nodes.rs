@@ -16,7 +16,7 @@ use strandline_wire::v1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum DiskHealth {
-    /// It has space and answers in time.
+    /// It has space and responds in time.
     Healthy,
     /// Other nodes should lead. The node still accepts records for partitions that it alone can lead.
     NearlyFull,
@@ -331,7 +331,7 @@ pub struct DrainProgress {
 }
 
 impl Admin {
-    /// Returns the report of every registered node, ordered by id. A node that does not answer within about a
+    /// Returns the report of every registered node, ordered by id. A node that does not respond within about a
     /// second is listed without one, and so is a node that has been [replaced](NodeState::Replaced).
     ///
     /// # Errors
@@ -357,7 +357,7 @@ impl Admin {
     }
 
     /// Returns the counters and gauges without labels of every registered node, by node id and metric name.
-    /// A node has none if it does not answer, or if it or the node that is asked runs a release before 0.2.
+    /// A node has none if it does not respond, or if it or the node that is asked runs a release before 0.2.
     ///
     /// # Errors
     /// `REJECTED` if all nodes run a release without [`describe_nodes`](Self::describe_nodes).

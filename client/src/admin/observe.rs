@@ -1,7 +1,7 @@
 //! Views of a cluster for monitoring: the state of one node at a time, and the end offsets of many partitions
 //! with one request to each leader.
 //!
-//! These calls neither retry nor change the client's metadata cache, because a node that does not answer is a
+//! These calls neither retry nor change the client's metadata cache, because a node that does not respond is a
 //! result here.
 
 use super::Admin;
@@ -51,7 +51,7 @@ impl Admin {
     /// than `within`.
     ///
     /// # Errors
-    /// Returns an error if the node refuses the request or does not answer in time. It may be down, starting
+    /// Returns an error if the node refuses the request or does not respond in time. It may be down, starting
     /// or unreachable.
     pub async fn node_view(&self, address: &str, topics: bool, within: Duration) -> Result<NodeView> {
         let mut wire = self.client.inner.wire(address)?;
@@ -78,7 +78,7 @@ impl Admin {
     }
 
     /// Returns the high watermarks of all partitions of `topics`. Each leader among `brokers` is asked once.
-    /// Partitions without a leader, and those whose leader does not answer within `within`, are left out.
+    /// Partitions without a leader, and those whose leader does not respond within `within`, are left out.
     pub async fn high_watermarks(
         &self,
         brokers: &[Broker],

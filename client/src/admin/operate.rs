@@ -1,7 +1,7 @@
-//! Calls of the service `Operations`, which any node answers.
+//! Calls of the service `Operations`, which any node serves.
 
 use super::Admin;
-use crate::call::{Answer, CallFuture, Effect, answers};
+use crate::call::{CallFuture, CallResponse, Effect, impl_call_response};
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::Result;
 use strandline_wire::v1;
@@ -9,7 +9,7 @@ use strandline_wire::v1::operations_client::OperationsClient;
 
 pub(super) type Wire = OperationsClient<Channel>;
 
-responses!(
+impl_call_response!(
     DescribeNodesResponse,
     DescribeBottlenecksResponse,
     MovesResponse,
@@ -24,9 +24,9 @@ responses!(
 );
 
 impl Admin {
-    /// Makes a call to one node after another until one answers, for at most the operation time-out. Nodes of
+    /// Makes a call to one node after another until one responds, for at most the operation time-out. Nodes of
     /// a release without the service are passed over.
-    pub(super) async fn operate<T: Answer>(
+    pub(super) async fn operate<T: CallResponse>(
         &self,
         what: String,
         effect: Effect,
@@ -36,7 +36,7 @@ impl Admin {
     }
 
     /// Like [`operate`](Self::operate). The node at `first` is asked before the others.
-    pub(super) async fn operate_at<T: Answer>(
+    pub(super) async fn operate_at<T: CallResponse>(
         &self,
         first: Option<&str>,
         what: String,

@@ -1,7 +1,7 @@
 //! Share groups: their settings, their progress, and the state of their records.
 
 use super::Admin;
-use crate::call::{Answer, CallFuture, Effect, Via, answers};
+use crate::call::{CallFuture, CallResponse, Effect, Via, impl_call_response};
 use crate::connection::{Channel, Connection};
 use crate::error::{Error, Result};
 use crate::queue::stub;
@@ -183,7 +183,7 @@ pub enum JobAction {
     Run,
 }
 
-responses!(
+impl_call_response!(
     SettleJobResponse,
     ListQueuesResponse,
     DescribeQueuesResponse,
@@ -395,7 +395,7 @@ impl Admin {
         Ok(())
     }
 
-    async fn call_queues<R: Clone + Sync, T: Answer>(
+    async fn call_queues<R: Clone + Sync, T: CallResponse>(
         &self,
         what: String,
         effect: Effect,

@@ -64,7 +64,7 @@ impl StopCheck {
 }
 
 impl Admin {
-    /// Returns what the stop of a node would interrupt now. Other nodes count only if they answer, because the
+    /// Returns what the stop of a node would interrupt now. Other nodes count only if they respond, because the
     /// cluster takes seconds to give up one that hangs. A node that is down already interrupts nothing more.
     ///
     /// The response reserves nothing: two callers may each be told that another node can stop.

@@ -5,7 +5,7 @@ use crate::call::{Effect, Via};
 use crate::error::{Error, ErrorCode, Result};
 use crate::metadata::TopicDescription;
 use crate::offsets::ListedOffset;
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{OffsetSpec, TopicId, TopicPartition, id_bytes, id_from, millis};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -375,7 +375,10 @@ impl Admin {
         &'a self,
         tp: &'a TopicPartition,
     ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
-        self.client.inner.resolve(&tp.topic, Need { current: true, ..Need::partition(tp.partition) })
+        self.client.inner.resolve(
+            &tp.topic,
+            TopicRequirements { current: true, ..TopicRequirements::partition(tp.partition) },
+        )
     }
 
     /// Expires the cached description of a topic that this client has changed.

@@ -1,7 +1,7 @@
 //! Transactional ids and their transactions.
 
 use super::Admin;
-use crate::call::{Answer, CallFuture, Effect, answers};
+use crate::call::{CallFuture, CallResponse, Effect, impl_call_response};
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
 use crate::types::TopicPartition;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_wire::v1;
 use strandline_wire::v1::transactions_client::TransactionsClient;
 
-responses!(TransactionsResponse, AbortTransactionResponse);
+impl_call_response!(TransactionsResponse, AbortTransactionResponse);
 
 /// A transactional id with its open or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Admin {
         Ok(aborted.await?.was_open)
     }
 
-    async fn call_transactions<T: Answer>(
+    async fn call_transactions<T: CallResponse>(
         &self,
         what: String,
         effect: Effect,

@@ -1,13 +1,13 @@
 //! Users with their stored credentials, to take them from one cluster to another.
 
 use super::Admin;
-use crate::call::{Effect, answers};
+use crate::call::{Effect, impl_call_response};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use std::fmt;
 use strandline_wire::v1;
 
-responses!(ExportUsersResponse);
+impl_call_response!(ExportUsersResponse);
 
 const MECHANISMS: [(&str, v1::ScramMechanism); 2] =
     [("SCRAM-SHA-256", v1::ScramMechanism::ScramSha256), ("SCRAM-SHA-512", v1::ScramMechanism::ScramSha512)];

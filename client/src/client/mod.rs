@@ -10,7 +10,7 @@ use crate::inner::{Clock, Inner, Options};
 use crate::isolation::Isolation;
 use crate::login::{Credentials, Login};
 use crate::metadata::TopicDescription;
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::tls::{Tls, TlsClient};
 use crate::types::bounded;
 use crate::unconfirmed::Warn;
@@ -219,7 +219,7 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// Returns the errors of [`build`](Self::build), and
-    /// [`ErrorKind::Connection`](crate::ErrorKind::Connection) or the last broker error if no broker answered
+    /// [`ErrorKind::Connection`](crate::ErrorKind::Connection) or the last broker error if no broker responded
     /// within the operation time-out.
     pub async fn connect(self) -> Result<Client> {
         let client = self.build()?;
@@ -237,7 +237,7 @@ impl Client {
     /// Fetches the cluster's metadata, with retries. [`ClientBuilder::connect`] does this for a new client.
     ///
     /// # Errors
-    /// Returns [`ErrorKind::Connection`](crate::ErrorKind::Connection) or the last broker error if no broker answered
+    /// Returns [`ErrorKind::Connection`](crate::ErrorKind::Connection) or the last broker error if no broker responded
     /// within the operation time-out.
     pub async fn reach(&self) -> Result<()> {
         let inner = &self.inner;
@@ -283,7 +283,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns `UNKNOWN_TOPIC_OR_PARTITION` if the topic does not exist (after 2 s, as it may have been
-    /// created a moment ago), and the last error if no broker answers within the operation time-out.
+    /// created a moment ago), and the last error if no broker responds within the operation time-out.
     pub async fn topic(&self, name: &str) -> Result<Arc<TopicDescription>> {
         self.inner.topic(name, false).await
     }
@@ -293,7 +293,7 @@ impl Client {
     /// # Errors
     /// In addition to the errors of `topic`, returns one with [`Reason::UnknownPartition`](crate::Reason).
     pub async fn topic_with_partition(&self, name: &str, partition: i32) -> Result<Arc<TopicDescription>> {
-        self.inner.resolve(name, Need::partition(partition)).await
+        self.inner.resolve(name, TopicRequirements::partition(partition)).await
     }
 
     /// Returns a topic from the cache, without asking a broker.
@@ -304,7 +304,7 @@ impl Client {
     /// Refreshes the metadata of all topics in use.
     ///
     /// # Errors
-    /// Returns the last error if no broker answers. This call does not retry beyond asking each known broker
+    /// Returns the last error if no broker responds. This call does not retry beyond asking each known broker
     /// once.
     pub async fn refresh(&self) -> Result<()> {
         self.inner.refresh(&[]).await

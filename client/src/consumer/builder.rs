@@ -173,7 +173,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets how long a broker may wait for [`fetch_min_bytes`](Self::fetch_min_bytes) before it answers a
+    /// Sets how long a broker may wait for [`fetch_min_bytes`](Self::fetch_min_bytes) before it responds to a
     /// fetch. Must be below the client's [`request_timeout`](crate::ClientBuilder::request_timeout). Default:
     /// 500 ms.
     pub fn fetch_max_wait(mut self, wait: Duration) -> Self {
@@ -181,7 +181,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets how many bytes a broker collects before it answers a fetch. Default: 1, which means as soon as
+    /// Sets how many bytes a broker collects before it responds to a fetch. Default: 1, which means as soon as
     /// there is a record.
     pub fn fetch_min_bytes(mut self, bytes: u32) -> Self {
         self.options.fetch_min_bytes = bytes;
@@ -203,7 +203,7 @@ impl ConsumerBuilder {
     }
 
     /// Sets how many bytes of fetched records may wait for the application before the consumer stops
-    /// fetching. Default: 16 MiB. Answers to earlier fetches can exceed it by up to four times
+    /// fetching. Default: 16 MiB. Responses to earlier fetches can exceed it by up to four times
     /// `fetch_max_bytes` for each broker.
     pub fn prefetch_bytes(mut self, bytes: usize) -> Self {
         self.options.prefetch_bytes = bytes;

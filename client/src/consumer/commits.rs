@@ -11,9 +11,9 @@
 
 use super::group_state::{GroupState, Member, Mode};
 use super::handle::ConsumerHandle;
-use super::losses::{Occasion, left_behind};
+use super::losses::{LossContext, left_behind};
 use super::progress::Commits;
-use super::shared::{Shared, State};
+use super::shared::{SharedState, State};
 use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Partitions whose offsets were refused, each with the reason. All others were committed.
-type Refused = Vec<(TopicPartition, Error)>;
+type RefusedCommits = Vec<(TopicPartition, Error)>;
 
 impl ConsumerHandle {
     /// Commits the positions of all partitions. All records handed out so far count as processed then. Topics
@@ -169,7 +169,11 @@ impl ConsumerHandle {
     /// Commits as `member`, which the caller must read before it reads the offsets. If the group has moved on
     /// since, the old generation is refused. A newer generation would be accepted and could overwrite what
     /// the new owners of the partitions have committed (hazard 28).
-    fn commit_as<'a>(&'a self, member: &'a Member, commits: &'a Commits) -> BoxFuture<'a, Result<Refused>> {
+    fn commit_as<'a>(
+        &'a self,
+        member: &'a Member,
+        commits: &'a Commits,
+    ) -> BoxFuture<'a, Result<RefusedCommits>> {
         Box::pin(async move {
             let group = self.group_name()?;
             let instance = self.shared.options.instance_id.as_deref().unwrap_or("");
@@ -358,7 +362,7 @@ fn omission(state: &State) -> Option<Error> {
 }
 
 /// Ignores refusals for deleted topics. The stream reports a deleted topic when the consumer reads it.
-fn without_deleted(refused: Refused) -> Result<()> {
+fn without_deleted(refused: RefusedCommits) -> Result<()> {
     for (partition, error) in refused {
         if error.code() != Some(ErrorCode::UnknownTopicOrPartition) {
             return Err(error);
@@ -373,8 +377,8 @@ fn without_deleted(refused: Refused) -> Result<()> {
 const RENEWAL: Duration = Duration::from_secs(3600);
 
 /// The task that commits at an interval, and when [`ConsumerHandle::commit_async`] asks for it.
-pub(super) async fn commit_periodically(shared: Arc<Shared>) {
-    let handle = ConsumerHandle { shared: shared.clone(), presence: None };
+pub(super) async fn commit_periodically(shared: Arc<SharedState>) {
+    let handle = ConsumerHandle { shared: shared.clone(), leave_on_drop: None };
     let period = shared.options.auto_commit;
     let mut next = period.map(|period| Instant::now() + period);
     let mut renewed = Instant::now();
@@ -410,10 +414,11 @@ pub(super) async fn commit_periodically(shared: Arc<Shared>) {
                 tracing::warn!(%error, "commit in the background failed");
                 // A transient failure is tried again, and the loss of the membership is noted with the partitions.
                 if !error.is_retriable() && *error.kind() != ErrorKind::Rebalanced {
-                    shared
-                        .state
-                        .lock()
-                        .note_losses(&shared.options, &Occasion::CommitFailed(error), &|_| true);
+                    shared.state.lock().note_losses(
+                        &shared.options,
+                        &LossContext::CommitFailed(error),
+                        &|_| true,
+                    );
                 }
             }
         }

@@ -2,9 +2,9 @@
 //! out (hazard 36). Control batches, aborted batches and records before the position are skipped.
 
 use super::progress::{Chunk, Progress};
-use crate::decoding::{Decoding, Undecoded, verify};
+use crate::decoding::{DecodeError, Decoding, verify};
 use crate::error::{Error, ErrorKind};
-use crate::isolation::Aborted;
+use crate::isolation::AbortedTransactions;
 use crate::types::{ConsumerRecord, TopicPartition};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) struct Cursor {
     pub(crate) bytes: usize,
     progress: Arc<Progress>,
     batches: SharedBatchIter,
-    aborted: Aborted,
+    aborted: AbortedTransactions,
     decoding: Decoding,
     /// The rest of the current batch, as far as it is decoded.
     records: Option<RecordIter>,
@@ -97,7 +97,7 @@ impl Cursor {
                         self.undecoded = (end < self.batch_end).then_some((batch, end));
                         self.records = Some(decoded.iter());
                     }
-                    Err(Undecoded::Batch(error)) => return self.damaged(error),
+                    Err(DecodeError::Batch(error)) => return self.damaged(error),
                     Err(why) => return Next::Damaged(why.into_error(&self.partition, position)),
                 }
                 continue;
@@ -124,7 +124,7 @@ impl Cursor {
         let position = self.progress.position();
         if matches!(error, BatchError::CodecUnavailable { .. }) {
             // The batch is intact, so the application must not be advised to skip it.
-            return Next::Damaged(Undecoded::Batch(error).into_error(tp, position));
+            return Next::Damaged(DecodeError::Batch(error).into_error(tp, position));
         }
         let past = self.batch_end.max(position + 1);
         Next::Damaged(Error::new(

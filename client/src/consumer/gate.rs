@@ -7,7 +7,7 @@
 //! Records are handed out only while it is open. The application's own call closes it, so an application that has
 //! returned from a call, even without a record, keeps its partitions until the next one.
 
-use super::shared::{Shared, State};
+use super::shared::{SharedState, State};
 use std::task::{Context, Poll};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl State {
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Holds records back. Returns once the application has asked for a record and was not given one.
     pub(crate) async fn close_gate(&self) {
         self.change(|state| {

@@ -1,10 +1,10 @@
 //! The consumer's methods for subscriptions and positions. Those for commits are in [`super::commits`].
 
-use super::heartbeat::Presence;
-use super::losses::Occasion;
+use super::heartbeat::LeaveOnDrop;
+use super::losses::LossContext;
 use super::positions::Positions;
 use super::progress::Lag;
-use super::shared::Shared;
+use super::shared::SharedState;
 use crate::error::{Error, Result};
 use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicPartition};
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use std::sync::Arc;
 /// dereferences to its handle.
 #[derive(Clone)]
 pub struct ConsumerHandle {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedState>,
     /// Only in the consumer and in the handles that it has given to the application.
-    pub(super) presence: Option<Arc<Presence>>,
+    pub(super) leave_on_drop: Option<Arc<LeaveOnDrop>>,
 }
 
 /// Counters of a consumer since it was built. Returned by [`ConsumerHandle::statistics`].
@@ -111,7 +111,7 @@ impl ConsumerHandle {
         let committed = self.shared.options.group.is_some();
         self.shared.change(|state| {
             let old = state.positions.assignment();
-            state.note_losses(&self.shared.options, &Occasion::Orderly, &|tp| !wanted.contains(tp));
+            state.note_losses(&self.shared.options, &LossContext::Orderly, &|tp| !wanted.contains(tp));
             state.positions.unassign(old.iter().filter(|tp| !wanted.contains(tp)));
             state.positions.assign(wanted, committed);
         });
@@ -244,7 +244,7 @@ impl ConsumerHandle {
     ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) without a group, and the last error if no
-    /// coordinator answers within the client's operation time-out.
+    /// coordinator responds within the client's operation time-out.
     pub async fn committed(
         &self,
         partitions: &[TopicPartition],

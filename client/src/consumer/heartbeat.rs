@@ -1,7 +1,7 @@
 //! Heartbeats, and leaving the group.
 
 use super::group_state::Member;
-use super::shared::Shared;
+use super::shared::SharedState;
 use crate::backoff::Backoff;
 use crate::call::{Effect, Via};
 use crate::error::{ErrorCode, Result};
@@ -18,20 +18,20 @@ const LEAVE_RETRY: Duration = Duration::from_secs(2);
 
 /// Leaves the group when a consumer that was not closed and all its handles have been dropped, so that the other
 /// members need not wait for the end of the session. Until then, a handle can still commit.
-pub(super) struct Presence {
-    shared: Arc<Shared>,
+pub(super) struct LeaveOnDrop {
+    shared: Arc<SharedState>,
     runtime: Handle,
     /// Whether the consumer was dropped without being closed.
     pub(super) is_abandoned: AtomicBool,
 }
 
-impl Presence {
-    pub(super) fn new(shared: Arc<Shared>, runtime: Handle) -> Arc<Self> {
-        Arc::new(Presence { shared, runtime, is_abandoned: AtomicBool::new(false) })
+impl LeaveOnDrop {
+    pub(super) fn new(shared: Arc<SharedState>, runtime: Handle) -> Arc<Self> {
+        Arc::new(LeaveOnDrop { shared, runtime, is_abandoned: AtomicBool::new(false) })
     }
 }
 
-impl Drop for Presence {
+impl Drop for LeaveOnDrop {
     fn drop(&mut self) {
         if *self.is_abandoned.get_mut() && self.shared.group.member().generation >= 0 {
             let shared = self.shared.clone();
@@ -41,7 +41,7 @@ impl Drop for Presence {
 }
 
 /// Leaves the group. A static member does not: the group keeps it until its session times out.
-pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {
+pub(super) async fn leave(shared: &Arc<SharedState>, why: &str) {
     let inner = &shared.client.inner;
     let options = &shared.options;
     let Some(group) = &options.group else { return };
@@ -77,7 +77,7 @@ pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {
 }
 
 /// The task that sends heartbeats.
-pub(super) async fn heartbeat(shared: Arc<Shared>) {
+pub(super) async fn heartbeat(shared: Arc<SharedState>) {
     let inner = shared.client.inner.clone();
     let options = shared.options.clone();
     let group = options.group.clone().expect("started only with a group");
@@ -145,13 +145,13 @@ pub(super) async fn heartbeat(shared: Arc<Shared>) {
 }
 
 /// Returns the earliest time at which the coordinator may give this member's partitions to others.
-fn session_end(shared: &Shared) -> Option<Instant> {
+fn session_end(shared: &SharedState) -> Option<Instant> {
     shared.group.state.lock().renewed.map(|at| at + shared.options.session_timeout)
 }
 
 /// Stops handing out records and gives up the partitions, if the session of `member` has timed out. A member that is
 /// cut off would never hear of that from its coordinator. Returns whether it has timed out.
-pub(super) fn expire_session(shared: &Shared, member: &Member) -> bool {
+pub(super) fn expire_session(shared: &SharedState, member: &Member) -> bool {
     if member.generation < 0 || session_end(shared).is_none_or(|end| Instant::now() < end) {
         return false;
     }
@@ -163,7 +163,7 @@ pub(super) fn expire_session(shared: &Shared, member: &Member) -> bool {
     true
 }
 
-async fn beat(shared: &Arc<Shared>, group: &str, member: &Member) -> Result<()> {
+async fn beat(shared: &Arc<SharedState>, group: &str, member: &Member) -> Result<()> {
     let inner = &shared.client.inner;
     let address = inner.coordinator(group).await?;
     let request = v1::HeartbeatRequest {

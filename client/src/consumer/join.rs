@@ -4,7 +4,7 @@ use super::group_state::Member;
 use super::heartbeat::expire_session;
 use super::membership::{Cause, Partitions};
 use super::progress::AutoOffsetReset;
-use super::shared::Shared;
+use super::shared::SharedState;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{TopicPartition, millis};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(super) enum JoinFailure {
 }
 
 /// The result of a successful attempt.
-pub(super) struct Joined {
+pub(super) struct JoinResult {
     pub(super) assignment: Partitions,
     /// Whether this member leads the group and makes its assignments.
     pub(super) leads: bool,
@@ -39,11 +39,11 @@ pub(super) struct Joined {
 
 /// Joins and syncs once. `known` is the number of partitions of each topic at the last assignment.
 pub(super) async fn join_and_sync(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedState>,
     topics: &BTreeSet<String>,
     owned: &Partitions,
     known: &BTreeMap<String, i32>,
-) -> Result<Joined, JoinFailure> {
+) -> Result<JoinResult, JoinFailure> {
     let inner = &shared.client.inner;
     let options = &shared.options;
     let group = options.group.as_deref().expect("a subscription has a group");
@@ -82,7 +82,7 @@ pub(super) async fn join_and_sync(
         protocols,
         can_skip_assignment: true,
     };
-    // The coordinator answers when all members have joined, or after the rebalance time-out.
+    // The coordinator responds when all members have joined, or after the rebalance time-out.
     let patience = options.max_poll_interval + inner.options.request_timeout;
     let mut wire = inner.wire(&address).map_err(JoinFailure::Refused)?;
     let outcome = tokio::select! {
@@ -167,17 +167,17 @@ pub(super) async fn join_and_sync(
     })?;
     let assignment =
         assignment.partitions.into_iter().map(|(topic, p)| TopicPartition::new(topic, p)).collect();
-    Ok(Joined { assignment, leads, known })
+    Ok(JoinResult { assignment, leads, known })
 }
 
-fn reads_from_the_end(shared: &Shared) -> bool {
+fn reads_from_the_end(shared: &SharedState) -> bool {
     shared.state.lock().positions.reset_policy() == AutoOffsetReset::Latest
 }
 
 /// Returns the number of partitions that each topic had when the existing assignment was made. A returning
 /// leader needs it, because the topics may have been extended since.
 async fn assigned_partitions(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedState>,
     group: &str,
     joined: &v1::JoinGroupResponse,
 ) -> BTreeMap<String, i32> {
@@ -209,7 +209,7 @@ async fn assigned_partitions(
 /// Assigns partitions to the members according to their subscriptions. Also returns the number of partitions
 /// of each topic that the assignment is based on.
 async fn share_out(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedState>,
     joined: &v1::JoinGroupResponse,
     known: &BTreeMap<String, i32>,
 ) -> Result<(Vec<v1::MemberAssignment>, BTreeMap<String, i32>)> {
@@ -256,7 +256,7 @@ async fn share_out(
 }
 
 /// Updates the membership after a failed join or sync, and decides whether to try again.
-fn join_failure(shared: &Shared, group: &str, error: &Error) -> JoinFailure {
+fn join_failure(shared: &SharedState, group: &str, error: &Error) -> JoinFailure {
     tracing::debug!(group, %error, "joining the group failed");
     match error.code() {
         Some(ErrorCode::UnknownMemberId) => {

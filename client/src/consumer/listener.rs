@@ -44,7 +44,7 @@ pub trait RebalanceListener: Send + Sync + 'static {
         let _ = (consumer, partitions);
     }
 
-    /// Called when the group has removed this member, or has answered no heartbeat for the session timeout. Its
+    /// Called when the group has removed this member, or has responded to no heartbeat for the session timeout. Its
     /// partitions may belong to others already, so their offsets can no longer be committed. Calls
     /// [`on_revoked`](Self::on_revoked) by default.
     async fn on_lost(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {

@@ -10,8 +10,8 @@
 
 use super::handle::ConsumerHandle;
 use super::options::Options;
-use super::progress::Uncommitted;
-use super::shared::{Shared, State};
+use super::progress::UncommittedRecords;
+use super::shared::{SharedState, State};
 use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::TopicPartition;
@@ -63,8 +63,8 @@ impl fmt::Display for LostProgress {
     }
 }
 
-/// The occasion on which the consumer looks for records that the group lacks.
-pub(super) enum Occasion {
+/// The situation in which the consumer looks for records that the group lacks.
+pub(super) enum LossContext {
     /// The consumer is no longer a member.
     Removed(Error),
     /// A commit has failed, and no caller gets its error.
@@ -86,11 +86,11 @@ pub(super) struct Losses {
     pub(super) is_too_slow: bool,
     /// Whether a failed commit has told the application of the loss that is being handled.
     pub(super) is_reported: bool,
-    obstacle: Option<Obstacle>,
+    skipped: Option<SkippedRecord>,
 }
 
 /// The record that a seek had left behind at the last commit.
-struct Obstacle {
+struct SkippedRecord {
     record: (TopicPartition, i64),
     since: Instant,
     is_reported: bool,
@@ -132,7 +132,7 @@ impl State {
     pub(super) fn note_losses(
         &mut self,
         options: &Options,
-        occasion: &Occasion,
+        loss_context: &LossContext,
         of: &dyn Fn(&TopicPartition) -> bool,
     ) {
         if options.group.is_none() {
@@ -144,11 +144,11 @@ impl State {
             if losses.missed.get(partition).is_some_and(|missed| missed.offsets.end <= stored) {
                 losses.missed.remove(partition);
             }
-            if records.offsets.is_empty() && !matches!(occasion, Occasion::Removed(_)) {
+            if records.offsets.is_empty() && !matches!(loss_context, LossContext::Removed(_)) {
                 continue;
             }
-            let cause = cause(occasion, partition, &records);
-            let due = due(options, occasion, &records);
+            let cause = cause(loss_context, partition, &records);
+            let due = due(options, loss_context, &records);
             if due > stored {
                 let offsets = stored..due;
                 losses.add_missed(LostProgress {
@@ -204,19 +204,19 @@ impl State {
     pub(super) fn note_obstacle(&mut self, options: &Options) {
         let abandoned = self.positions.abandoned();
         let patience = if abandoned.is_some() { Duration::ZERO } else { OBSTACLE_PATIENCE };
-        let earlier = self.losses.obstacle.take();
+        let earlier = self.losses.skipped.take();
         let Some(record) = abandoned.or_else(|| self.positions.left_behind()) else { return };
-        let mut obstacle = match earlier {
+        let mut skipped = match earlier {
             Some(earlier) if earlier.record == record => earlier,
-            _ => Obstacle { record, since: Instant::now(), is_reported: false },
+            _ => SkippedRecord { record, since: Instant::now(), is_reported: false },
         };
-        if !obstacle.is_reported && obstacle.since.elapsed() >= patience {
-            obstacle.is_reported = true;
-            let (partition, offset) = &obstacle.record;
+        if !skipped.is_reported && skipped.since.elapsed() >= patience {
+            skipped.is_reported = true;
+            let (partition, offset) = &skipped.record;
             tracing::warn!("{}", left_behind(partition, *offset));
-            self.note_losses(options, &Occasion::Orderly, &|tp| tp == partition);
+            self.note_losses(options, &LossContext::Orderly, &|tp| tp == partition);
         }
-        self.losses.obstacle = Some(obstacle);
+        self.losses.skipped = Some(skipped);
     }
 
     /// Takes the commits that `close` has to check. If an error has ended the stream, that was their report.
@@ -226,20 +226,20 @@ impl State {
     }
 }
 
-fn cause(occasion: &Occasion, partition: &TopicPartition, records: &Uncommitted) -> Error {
-    match (occasion, records.abandoned.or(records.left_behind)) {
-        (Occasion::Removed(error) | Occasion::CommitFailed(error), _) => error.clone(),
-        (Occasion::Orderly, Some(offset)) => left_behind(partition, offset),
-        (Occasion::Orderly, None) => {
+fn cause(loss_context: &LossContext, partition: &TopicPartition, records: &UncommittedRecords) -> Error {
+    match (loss_context, records.abandoned.or(records.left_behind)) {
+        (LossContext::Removed(error) | LossContext::CommitFailed(error), _) => error.clone(),
+        (LossContext::Orderly, Some(offset)) => left_behind(partition, offset),
+        (LossContext::Orderly, None) => {
             Error::new(ErrorKind::Rebalanced, "the consumer gave up the partition before they were committed")
         }
     }
 }
 
 /// Returns the offset that the application expects the group to have without a further call; -1 for none.
-fn due(options: &Options, occasion: &Occasion, records: &Uncommitted) -> i64 {
-    let failed = match occasion {
-        Occasion::Removed(_) | Occasion::CommitFailed(_) if options.auto_commit.is_some() => {
+fn due(options: &Options, loss_context: &LossContext, records: &UncommittedRecords) -> i64 {
+    let failed = match loss_context {
+        LossContext::Removed(_) | LossContext::CommitFailed(_) if options.auto_commit.is_some() => {
             records.processed
         }
         _ => records.requested,
@@ -258,7 +258,7 @@ pub(super) fn left_behind(partition: &TopicPartition, offset: i64) -> Error {
 }
 
 /// Returns an error if the group still lacks a commit that this consumer has missed.
-pub(super) async fn check_missed(shared: &Shared, missed: Vec<LostProgress>) -> Result<()> {
+pub(super) async fn check_missed(shared: &SharedState, missed: Vec<LostProgress>) -> Result<()> {
     let Some(group) = shared.options.group.as_deref().filter(|_| !missed.is_empty()) else { return Ok(()) };
     let partitions: Vec<_> = missed.iter().map(|missed| missed.partition.clone()).collect();
     let lookup = shared.client.inner.fetch_offsets(group, &partitions);

@@ -52,7 +52,7 @@ pub use partition_stream::PartitionStream;
 use positions::Positions;
 pub use progress::{AutoOffsetReset, Lag};
 use reader::Reader;
-use shared::{Leaving, Shared};
+use shared::{LeaveReason, SharedState};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -122,7 +122,7 @@ impl std::ops::Deref for Consumer {
 impl Consumer {
     fn start(client: Client, options: Options, reset: AutoOffsetReset, runtime: Handle) -> Consumer {
         let positions = Positions::new(reset).acknowledged_singly(options.acknowledge_records);
-        let shared = Shared::new(client, options, positions);
+        let shared = SharedState::new(client, options, positions);
         let mut tasks = vec![Task::spawn(guard(shared.clone(), fetcher::Fetcher::new(shared.clone()).run()))];
         if shared.options.group.is_some() {
             tasks.push(Task::spawn(guard(shared.clone(), commits::commit_periodically(shared.clone()))));
@@ -132,7 +132,7 @@ impl Consumer {
         }
         Consumer {
             handle: ConsumerHandle {
-                presence: Some(heartbeat::Presence::new(shared.clone(), runtime)),
+                leave_on_drop: Some(heartbeat::LeaveOnDrop::new(shared.clone(), runtime)),
                 shared,
             },
             reader: Reader::default(),
@@ -287,7 +287,7 @@ impl Consumer {
         if shared.options.group.is_none() {
             shared.change(|state| shared.forget_subscription(state));
         }
-        group::close(shared, Leaving::Unsubscribe).await
+        group::close(shared, LeaveReason::Unsubscribe).await
     }
 
     /// Closes the consumer: commits the offsets of all records handed out (if commits are automatic),
@@ -343,7 +343,7 @@ impl Consumer {
 
     async fn end(mut self) -> Result<()> {
         let shared = self.handle.shared.clone();
-        let result = group::close(&shared, Leaving::Close).await;
+        let result = group::close(&shared, LeaveReason::Close).await;
         shared.change(|state| state.closed = true);
         self.tasks.clear();
         result
@@ -353,8 +353,8 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         let was_closed = self.handle.shared.change(|state| std::mem::replace(&mut state.closed, true));
-        if let Some(presence) = &self.handle.presence {
-            presence.is_abandoned.store(!was_closed, Ordering::Relaxed);
+        if let Some(leave_on_drop) = &self.handle.leave_on_drop {
+            leave_on_drop.is_abandoned.store(!was_closed, Ordering::Relaxed);
         }
     }
 }
@@ -377,7 +377,7 @@ impl Drop for PollGuard<'_> {
 
 /// Runs a background task. A panic, which a rebalance listener can cause, must not leave the application
 /// waiting forever: the consumer leaves its group, and its stream ends with the reason.
-async fn guard(shared: Arc<Shared>, task: impl Future<Output = ()>) {
+async fn guard(shared: Arc<SharedState>, task: impl Future<Output = ()>) {
     let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
     let why = panic.downcast_ref::<&str>().map(|why| (*why).to_owned());
     let why = why.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();

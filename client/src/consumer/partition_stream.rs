@@ -3,7 +3,7 @@
 use super::gate::Gate;
 use super::handle::ConsumerHandle;
 use super::reader::Reader;
-use super::shared::{Shared, StreamState};
+use super::shared::{SharedState, StreamState};
 use crate::error::Result;
 use crate::pacer::Pacer;
 use crate::types::{ConsumerRecord, TopicPartition};
@@ -29,7 +29,7 @@ use tokio::task::coop;
 ///   [`prefetch_bytes`](super::ConsumerBuilder::prefetch_bytes).
 #[must_use = "if the stream is dropped, the consumer hands out its records"]
 pub struct PartitionStream {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     partition: TopicPartition,
     id: u64,
     reader: Reader,
@@ -69,7 +69,7 @@ impl PartitionStream {
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the consumer has no group.
     pub fn rewind(&self) -> Result<()> {
-        ConsumerHandle { shared: self.shared.clone(), presence: None }.group_name()?;
+        ConsumerHandle { shared: self.shared.clone(), leave_on_drop: None }.group_name()?;
         self.shared.change(|state| {
             let own = state.positions.has_stream(&self.partition, self.id).then(|| self.partition.clone());
             state.positions.rewind_partitions(own);

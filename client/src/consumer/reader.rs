@@ -2,8 +2,8 @@
 //! lock.
 
 use super::cursor::{Cursor, Next};
-use super::progress::{HandOut, Progress, UNACKNOWLEDGED_MAX};
-use super::shared::{Shared, State};
+use super::progress::{HandOutResult, Progress, UNACKNOWLEDGED_MAX};
+use super::shared::{SharedState, State};
 use crate::error::Error;
 use crate::types::{ConsumerRecord, TopicPartition};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(super) struct Reader {
     cursor: Option<Cursor>,
     /// Progress of the chunks that were given up since the application last asked for a record.
     finished: Vec<Arc<Progress>>,
-    /// Value of `Shared::control` for which the cursor is valid.
+    /// Value of `SharedState::control` for which the cursor is valid.
     seen: u64,
     /// Size of all chunks taken so far.
     pub(super) bytes_taken: u64,
@@ -34,15 +34,15 @@ impl Reader {
 
     /// Returns the next record of the current chunk, unless the shared state has changed since
     /// [`refill`](Self::refill) last succeeded.
-    pub(super) fn next_buffered(&mut self, shared: &Shared) -> Option<ConsumerRecord> {
+    pub(super) fn next_buffered(&mut self, shared: &SharedState) -> Option<ConsumerRecord> {
         if shared.control.load(Ordering::Acquire) != self.seen {
             return None;
         }
         let cursor = self.cursor.as_mut()?;
         match cursor.next() {
             Next::Record(mut record) => match cursor.progress().hand_out_record(&mut record) {
-                HandOut::Done => return Some(record),
-                HandOut::TooMany => {
+                HandOutResult::Done => return Some(record),
+                HandOutResult::TooMany => {
                     let tp = &cursor.partition;
                     let error = Error::invalid(format!(
                         "more than {UNACKNOWLEDGED_MAX} records of {tp} are not acknowledged: call acknowledge for each \
@@ -51,7 +51,7 @@ impl Reader {
                     shared.change(|state| state.positions.stop_current(tp, cursor.incarnation, error));
                     return Some(record);
                 }
-                HandOut::Overtaken => {}
+                HandOutResult::Overtaken => {}
             },
             // The offsets at the end of the chunk may belong to control batches, to aborted records or to records
             // that compaction removed.
@@ -70,7 +70,7 @@ impl Reader {
     /// partition without its own stream. Returns whether there is one whose records may be handed out.
     pub(super) fn refill(
         &mut self,
-        shared: &Shared,
+        shared: &SharedState,
         state: &mut State,
         only: Option<&TopicPartition>,
     ) -> bool {
@@ -97,7 +97,7 @@ impl Reader {
     }
 
     /// Gives up the current chunk, which makes room for the next fetch.
-    pub(super) fn release(&mut self, shared: &Shared, state: &mut State) {
+    pub(super) fn release(&mut self, shared: &SharedState, state: &mut State) {
         if let Some(cursor) = self.cursor.take() {
             self.finished.push(cursor.progress().clone());
             state.positions.release(cursor.bytes);

@@ -22,7 +22,7 @@ const REPORT_PERIOD: Duration = Duration::from_secs(30);
 
 /// The call with which the application gives up its partitions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leaving {
+pub(super) enum LeaveReason {
     Close,
     Unsubscribe,
 }
@@ -39,10 +39,10 @@ pub(crate) struct State {
     pub(super) gate: Gate,
     /// Whether the session has timed out, and the partitions are not given up yet.
     pub(super) session_expired: bool,
-    pub(super) leaving: Option<Leaving>,
+    pub(super) leaving: Option<LeaveReason>,
     /// The partition streams that have asked for a record, by id.
     pub(super) streams: BTreeMap<u64, StreamState>,
-    /// Time at which [`Shared::report`] last gave an error to the stream.
+    /// Time at which [`SharedState::report`] last gave an error to the stream.
     pub(super) reported: Option<Instant>,
     /// Whether the application has asked for a record since it was given the last one. If so, all records
     /// handed out are processed.
@@ -58,7 +58,7 @@ pub(crate) struct State {
     pub(super) end_reported: bool,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub(crate) client: Client,
     pub(crate) options: Options,
     pub(crate) state: Mutex<State>,
@@ -74,9 +74,9 @@ pub(crate) struct Shared {
     pub(crate) group: GroupState,
 }
 
-impl Shared {
+impl SharedState {
     pub(super) fn new(client: Client, options: Options, positions: Positions) -> Arc<Self> {
-        Arc::new(Shared {
+        Arc::new(SharedState {
             client,
             options,
             state: Mutex::new(State {

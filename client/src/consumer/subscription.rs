@@ -2,7 +2,7 @@
 //! that cannot be read: the group assigns no partitions of those, so no fetch would fail.
 
 use super::group_state::Pattern;
-use super::shared::Shared;
+use super::shared::SharedState;
 use crate::error::{Error, Result};
 use crate::health::RETRIES_RECENT;
 use crate::metadata::TopicDescription;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 /// Interval between requests for the list of topics, or for topics that are missing.
 const PERIOD: Duration = Duration::from_secs(4);
 
-pub(super) async fn watch(shared: Arc<Shared>) {
+pub(super) async fn watch(shared: Arc<SharedState>) {
     loop {
         let pattern = shared.group.pattern();
         let watching = async {
@@ -33,7 +33,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-async fn follow_pattern(shared: &Shared, pattern: &Pattern) -> Infallible {
+async fn follow_pattern(shared: &SharedState, pattern: &Pattern) -> Infallible {
     let admin = shared.client.admin();
     // The topics that have existed ever since the subscription.
     let mut original: Option<BTreeSet<String>> = None;
@@ -52,7 +52,7 @@ async fn follow_pattern(shared: &Shared, pattern: &Pattern) -> Infallible {
     }
 }
 
-async fn check_names(shared: &Shared) -> Infallible {
+async fn check_names(shared: &SharedState) -> Infallible {
     let inner = &shared.client.inner;
     let topics = shared.group.subscription();
     let unknown =
@@ -79,7 +79,7 @@ async fn check_names(shared: &Shared) -> Infallible {
 }
 
 /// Returns the error of a topic that cannot be described; a final one if there is any.
-async fn describe(shared: &Shared, topics: Vec<String>) -> Result<()> {
+async fn describe(shared: &SharedState, topics: Vec<String>) -> Result<()> {
     let response =
         shared.client.inner.fetch_metadata(&v1::MetadataRequest { topics, ..Default::default() }).await?;
     let errors = response.topics.iter().filter_map(|topic| TopicDescription::parse(topic).err());

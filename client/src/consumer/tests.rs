@@ -2,7 +2,7 @@
 //! and no broker can be reached.
 
 use super::membership::Step;
-use super::progress::Fetched;
+use super::progress::FetchedPartition;
 use super::testing::{batches, interleaved};
 use super::*;
 use crate::types::OffsetSpec;
@@ -36,11 +36,15 @@ fn consumer() -> Consumer {
 fn feed(consumer: &ConsumerHandle, base: i64, counts: &[usize]) {
     store(
         consumer,
-        &Fetched { batches: batches(base, 1, counts), high_watermark: 1000, ..Fetched::default() },
+        &FetchedPartition {
+            batches: batches(base, 1, counts),
+            high_watermark: 1000,
+            ..FetchedPartition::default()
+        },
     );
 }
 
-fn store(consumer: &ConsumerHandle, response: &Fetched) {
+fn store(consumer: &ConsumerHandle, response: &FetchedPartition) {
     let fed = consumer.shared.change(|state| {
         let later = Instant::now() + Duration::from_secs(3600);
         let want = state.positions.due_fetches(later, 1 << 20).remove(0);
@@ -178,8 +182,8 @@ async fn an_error_is_returned_once_and_a_closed_consumer_returns_none() {
 /// other steps happen in order.
 #[tokio::test(start_paused = true)]
 async fn the_listener_is_called_behind_the_gate_before_partitions_are_revoked() {
-    struct Heard(Mutex<Vec<String>>, Notify);
-    struct Listener(Arc<Heard>);
+    struct RecordingListener(Mutex<Vec<String>>, Notify);
+    struct Listener(Arc<RecordingListener>);
     #[async_trait]
     impl RebalanceListener for Listener {
         async fn on_revoked(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
@@ -194,7 +198,7 @@ async fn the_listener_is_called_behind_the_gate_before_partitions_are_revoked() 
             self.0.1.notify_one();
         }
     }
-    let heard = Arc::new(Heard(Mutex::default(), Notify::new()));
+    let heard = Arc::new(RecordingListener(Mutex::default(), Notify::new()));
     let builder =
         nowhere().consumer().group("g").auto_commit(false).rebalance_listener(Listener(heard.clone()));
     let mut consumer = builder.build().unwrap();
@@ -264,8 +268,11 @@ async fn nothing_counts_as_processed_past_a_record_that_is_not_acknowledged() {
 async fn position_and_processed_offset_pass_markers_and_aborted_records_while_the_application_waits() {
     let mut consumer = consumer();
     let (batches, aborted) = interleaved();
-    let aborted = crate::isolation::Aborted::new(aborted);
-    store(&consumer, &Fetched { batches, aborted, high_watermark: 10, ..Fetched::default() });
+    let aborted = crate::isolation::AbortedTransactions::new(aborted);
+    store(
+        &consumer,
+        &FetchedPartition { batches, aborted, high_watermark: 10, ..FetchedPartition::default() },
+    );
     for expected in [1, 2, 6] {
         assert_eq!(next(&mut consumer).await, expected);
     }

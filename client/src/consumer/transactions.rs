@@ -5,7 +5,7 @@ use super::handle::ConsumerHandle;
 use super::progress::Commits;
 use crate::commits::commit_partition;
 use crate::error::{Error, ErrorKind, Result};
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl ConsumerHandle {
         if state.positions.has_released_uncommitted() || is_foreign || is_outside && !commits.is_empty() {
             return Err(rebalanced(group));
         }
-        let consumer = ConsumerHandle { shared: self.shared.clone(), presence: None };
+        let consumer = ConsumerHandle { shared: self.shared.clone(), leave_on_drop: None };
         Ok(GroupOffsets { consumer, group: group.to_owned(), member, commits })
     }
 }
@@ -107,7 +107,7 @@ impl GroupOffsets {
         for (tp, commit) in &self.commits {
             let topic = match commit.topic {
                 Some(id) => id,
-                None => shared.client.inner.resolve(&tp.topic, Need::CURRENT).await?.id,
+                None => shared.client.inner.resolve(&tp.topic, TopicRequirements::CURRENT).await?.id,
             };
             partitions.push(commit_partition(topic, tp.partition, &commit.position));
         }

@@ -278,7 +278,7 @@ fn replaced(facts: &Facts, broker: &Broker, findings: &mut Vec<Finding>) {
 }
 
 fn of_report(facts: &Facts, id: u64, report: &NodeReport, findings: &mut Vec<Finding>) {
-    let now_ms = facts.now_ms;
+    let wall_ms = facts.wall_ms;
     let disk = &report.disk;
     let kind = match disk.health {
         DiskHealth::Stalled => Some((
@@ -360,7 +360,7 @@ fn of_report(facts: &Facts, id: u64, report: &NodeReport, findings: &mut Vec<Fin
         );
     }
     for certificate in &report.certificates {
-        let left_ms = certificate.expires_at_ms - now_ms;
+        let left_ms = certificate.expires_at_ms - wall_ms;
         if left_ms > EXPIRES_SOON_MS {
             continue;
         }

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time limit for each part. A cluster without a majority answers some questions late or not at all.
+/// Time limit for each part. A cluster without a majority responds to some requests late or not at all.
 const PART_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Times that a majority is asked for, and the pause in between. During an election there is none for a moment.
@@ -38,14 +38,14 @@ pub(super) struct Facts {
     pub transactions: Vec<TransactionFacts>,
     pub bottlenecks: Vec<Bottleneck>,
     /// Wall clock of this program.
-    pub now_ms: i64,
+    pub wall_ms: i64,
     /// Parts that could not be examined.
     pub skipped: Vec<String>,
 }
 
 impl Facts {
     /// Returns the facts that a survey has by itself.
-    pub fn of(survey: Survey, now_ms: i64) -> Facts {
+    pub fn of(survey: Survey, wall_ms: i64) -> Facts {
         Facts {
             survey,
             versions: None,
@@ -55,7 +55,7 @@ impl Facts {
             queues: Vec::new(),
             transactions: Vec::new(),
             bottlenecks: Vec::new(),
-            now_ms,
+            wall_ms,
             skipped: Vec::new(),
         }
     }
@@ -144,7 +144,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
         );
         survey.addresses = addresses;
         let skipped = skipped.into_inner();
-        let now_ms = admin.client.now_ms();
+        let wall_ms = admin.client.now_ms();
         let bottlenecks = limits.bottlenecks;
         Ok(Facts {
             survey,
@@ -155,7 +155,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             queues,
             transactions,
             bottlenecks,
-            now_ms,
+            wall_ms,
             skipped,
         })
     })

@@ -36,11 +36,11 @@ pub(super) struct GroupFacts {
     /// Records after its committed offsets that were deleted.
     pub missed: i64,
     /// The partition with the largest lag of those without a recent commit.
-    pub waiting: Option<Waiting>,
+    pub waiting: Option<WaitingPartition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Waiting {
+pub(super) struct WaitingPartition {
     pub partition: TopicPartition,
     pub offset: i64,
     pub committed_at_ms: i64,
@@ -64,7 +64,7 @@ pub(super) async fn gather(
             .push(format!("consumer groups: those after the first {MAX_GROUPS} of {}", groups.len()));
     }
     let logs = admin.log_extents(brokers, topics, ENDS_TIMEOUT).await;
-    let now_ms = admin.client.now_ms();
+    let wall_ms = admin.client.now_ms();
     let living = groups.into_iter().filter(|group| group.state != "Dead").take(MAX_GROUPS);
     let asked = futures::stream::iter(living).map(|group| async move {
         // A group that was deleted meanwhile has no offsets.
@@ -97,9 +97,9 @@ pub(super) async fn gather(
                     has_no_record(admin, &partition, next, log.end).await
                 };
             }
-            if lag > most && committed.commit_time_ms >= 0 && now_ms - committed.commit_time_ms > STUCK_MS {
+            if lag > most && committed.commit_time_ms >= 0 && wall_ms - committed.commit_time_ms > STUCK_MS {
                 most = lag;
-                facts.waiting = Some(Waiting {
+                facts.waiting = Some(WaitingPartition {
                     partition,
                     offset: next,
                     committed_at_ms: committed.commit_time_ms,
@@ -142,7 +142,7 @@ async fn read_one(admin: &Admin, partition: &TopicPartition, offset: i64) -> Opt
     tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.ok()
 }
 
-pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
+pub(super) fn examine(groups: &[GroupFacts], wall_ms: i64) -> Vec<Finding> {
     let examined = groups.iter().filter(|group| group.lag > 0).filter_map(|group| {
         let name = shell::word(&group.name);
         let operand = shell::operand(&group.name);
@@ -159,8 +159,8 @@ pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
         }
         let waiting = group.waiting.as_ref()?;
         let since = waiting.record_ms?.max(waiting.committed_at_ms);
-        let minutes = (now_ms - since) / 60_000;
-        (now_ms - since > STUCK_MS).then(|| Finding {
+        let minutes = (wall_ms - since) / 60_000;
+        (wall_ms - since > STUCK_MS).then(|| Finding {
             kind: &GROUP_STUCK,
             what: format!(
                 "group {name} has members, but has not got past offset {} of {} for {minutes} minutes; it is {} records \

@@ -62,22 +62,27 @@ pub(super) fn examine<'a>(
 }
 
 /// The partitions in which each key was found.
-type Places = BTreeMap<Bytes, BTreeSet<i32>>;
+type PartitionsByKey = BTreeMap<Bytes, BTreeSet<i32>>;
 
-async fn sample(admin: &Admin, facts: &Facts, topic: &TopicDescription, partitions: usize) -> Result<Places> {
+async fn sample(
+    admin: &Admin,
+    facts: &Facts,
+    topic: &TopicDescription,
+    partitions: usize,
+) -> Result<PartitionsByKey> {
     let window_ms = topic.configs.get("dedup.window.ms").and_then(|ms| ms.parse().ok());
-    let since_ms = facts.now_ms.saturating_sub(window_ms.unwrap_or(DEFAULT_WINDOW_MS));
+    let since_ms = facts.wall_ms.saturating_sub(window_ms.unwrap_or(DEFAULT_WINDOW_MS));
     let ends = admin.high_watermarks(&facts.survey.status.brokers, std::slice::from_ref(topic), WITHIN).await;
     let reads: Vec<_> =
         ends.into_iter().take(partitions).map(|(tp, end)| newest(admin, tp, end, since_ms)).collect();
     let mut reads = futures::stream::iter(reads).buffered(CONCURRENCY);
-    let mut places = Places::new();
+    let mut partitions_by_key = PartitionsByKey::new();
     while let Some(keys) = reads.next().await {
         for (key, partition) in keys? {
-            places.entry(key).or_default().insert(partition);
+            partitions_by_key.entry(key).or_default().insert(partition);
         }
     }
-    Ok(places)
+    Ok(partitions_by_key)
 }
 
 async fn newest(admin: &Admin, tp: TopicPartition, end: i64, since_ms: i64) -> Result<Vec<(Bytes, i32)>> {
@@ -95,12 +100,13 @@ async fn newest(admin: &Admin, tp: TopicPartition, end: i64, since_ms: i64) -> R
         .collect())
 }
 
-fn judge(topic: &TopicDescription, places: &Places, findings: &mut Vec<Finding>) {
+fn judge(topic: &TopicDescription, partitions_by_key: &PartitionsByKey, findings: &mut Vec<Finding>) {
     let expected = |key: &[u8]| partition_for_key(key, topic.partitions.len() as i32).get();
-    let split = places.values().filter(|partitions| partitions.len() > 1).count();
-    let elsewhere = places.iter().filter(|(key, partitions)| !partitions.contains(&expected(key))).count();
+    let split = partitions_by_key.values().filter(|partitions| partitions.len() > 1).count();
+    let elsewhere =
+        partitions_by_key.iter().filter(|(key, partitions)| !partitions.contains(&expected(key))).count();
     let name = &topic.name;
-    let all = count(places.len(), "recent key");
+    let all = count(partitions_by_key.len(), "recent key");
     if split > 0 {
         let what =
             format!("topic {name} has dedup.key=key, but stores {split} of {all} in more than one partition");

@@ -1,7 +1,7 @@
 //! Checks that each advertised address leads to its listener. [`ask`] connects to the addresses; [`examine`] is pure.
 //!
-//! A listener may be meant for another network than that of this program. So an address that does not answer is a
-//! finding only if there is a sign that it should: see [`Place::is_expected`].
+//! A listener may be meant for another network than that of this program. So an address that does not respond is a
+//! finding only if there is a sign that it should: see [`NetworkLocation::is_expected`].
 
 use super::Finding;
 use super::examine::{add, nodes};
@@ -17,23 +17,23 @@ use std::time::Duration;
 use strandline_wire::introduction::Introduction;
 use tokio::time::Instant;
 
-/// Time for an address to answer.
+/// Time for an address to respond.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum addresses that are asked at once.
 const AT_ONCE: usize = 64;
 
 /// The result of asking an address which listener it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ListenerResponse {
     Node(Introduction),
-    /// Something answers that may pass other requests on, such as a reverse proxy.
+    /// Something responds that may pass other requests on, such as a reverse proxy.
     Proxy,
-    /// No node answers, for this reason.
+    /// No node responds, for this reason.
     Missing(String),
 }
 
-/// Answers by node and name of the listener that advertises the address.
-pub(crate) type Answers = BTreeMap<(u64, String), Answer>;
+/// Responses by node and name of the listener that advertises the address.
+pub(crate) type ListenerResponses = BTreeMap<(u64, String), ListenerResponse>;
 
 /// The listeners of the nodes that are in service, by name.
 type Groups<'a> = BTreeMap<&'a str, Vec<(u64, &'a ListenerReport)>>;
@@ -53,13 +53,13 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// The place of this program in the network, as far as the listener through which it came tells.
-struct Place<'a> {
+/// The location of this program in the network, judged by the listener through which it has connected.
+struct NetworkLocation<'a> {
     node: u64,
     own: &'a ListenerReport,
 }
 
-impl<'a> Place<'a> {
+impl<'a> NetworkLocation<'a> {
     /// Returns `None` if the status did not come through a listener for clients.
     fn of(survey: &Survey, groups: &Groups<'a>) -> Option<Self> {
         let node = survey.status.node_id;
@@ -67,7 +67,7 @@ impl<'a> Place<'a> {
         let mut all = groups.values().flatten();
         let (_, own) =
             all.find(|(id, one)| *id == node && one.protocol == "grpc" && one.advertised == *address)?;
-        Some(Place { node, own })
+        Some(NetworkLocation { node, own })
     }
 
     /// Whether the advertised address means the same here as for its clients. A loopback address belongs to one machine.
@@ -77,61 +77,62 @@ impl<'a> Place<'a> {
                 && is_loopback(&self.own.bound) == is_loopback(&listener.bound))
     }
 
-    /// Whether the listeners of one name should answer here: this program uses them, one of them does answer, or the
+    /// Whether the listeners of one name should respond here: this program uses them, one of them does respond, or the
     /// node has no other for their protocol and advertises the same host as for this program.
-    fn is_expected(&self, name: &str, groups: &Groups<'_>, responses: &Answers) -> bool {
-        let here =
+    fn is_expected(&self, name: &str, groups: &Groups<'_>, responses: &ListenerResponses) -> bool {
+        let local_listeners =
             || groups.values().flatten().filter(|(id, _)| *id == self.node).map(|(_, listener)| listener);
-        let is_only_choice = here().any(|listener| {
+        let is_only_choice = local_listeners().any(|listener| {
             listener.name == name
                 && host(&listener.advertised) == host(&self.own.advertised)
-                && here().filter(|other| other.protocol == listener.protocol).count() == 1
+                && local_listeners().filter(|other| other.protocol == listener.protocol).count() == 1
         });
         self.own.name == name || is_only_choice || is_any_reached(name, responses)
     }
 }
 
-/// Whether the listener of this name answers on some node, which shows that this program is in the network of its clients.
-fn is_any_reached(name: &str, responses: &Answers) -> bool {
+/// Whether the listener of this name responds on some node, which shows that this program is in the network of its
+/// clients.
+fn is_any_reached(name: &str, responses: &ListenerResponses) -> bool {
     responses.iter().any(|((id, asked), response)| asked == name && is_at(response, *id, name))
 }
 
-fn is_at(response: &Answer, id: u64, listener: &str) -> bool {
-    matches!(response, Answer::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
+fn is_at(response: &ListenerResponse, id: u64, listener: &str) -> bool {
+    matches!(response, ListenerResponse::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
 }
 
 /// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use. After
 /// `patience`, it waits only for the addresses that are expected to respond, and leaves the others out.
-pub(crate) async fn ask(admin: &Admin, survey: &Survey, patience: Duration) -> Answers {
-    let mut answers = Answers::new();
+pub(crate) async fn ask(admin: &Admin, survey: &Survey, patience: Duration) -> ListenerResponses {
+    let mut responses = ListenerResponses::new();
     // The gateway inside a node begins at that node's peer address. Its connector leads only to gRPC servers.
     let bootstrap = &admin.client.inner.options.bootstrap;
     let is_peer = |address: &str| survey.status.brokers.iter().any(|broker| broker.peer == address);
     if bootstrap.iter().all(|address| is_peer(address)) {
-        return answers;
+        return responses;
     }
     let groups = groups(survey);
-    let Some(place) = Place::of(survey, &groups) else { return answers };
+    let Some(location) = NetworkLocation::of(survey, &groups) else { return responses };
     let mut open = Vec::new();
     let mut questions = Vec::new();
-    for (node, listener) in groups.values().flatten().filter(|(_, listener)| place.shares(listener)) {
-        let is_used = listener.name == place.own.name;
+    for (node, listener) in groups.values().flatten().filter(|(_, listener)| location.shares(listener)) {
+        let is_used = listener.name == location.own.name;
         open.push((*node, listener.name.clone()));
         questions.push(ask_listener(admin, &survey.status.cluster_id, *node, listener, is_used));
     }
     let deadline = Instant::now() + patience;
-    let mut responses = futures::stream::iter(questions).buffer_unordered(AT_ONCE);
+    let mut pending = futures::stream::iter(questions).buffer_unordered(AT_ONCE);
     loop {
-        let is_awaited =
-            patience >= TIMEOUT || open.iter().any(|(_, name)| place.is_expected(name, &groups, &answers));
-        let response = if is_awaited {
-            responses.next().await
+        let is_awaited = patience >= TIMEOUT
+            || open.iter().any(|(_, name)| location.is_expected(name, &groups, &responses));
+        let next = if is_awaited {
+            pending.next().await
         } else {
-            tokio::time::timeout_at(deadline, responses.next()).await.ok().flatten()
+            tokio::time::timeout_at(deadline, pending.next()).await.ok().flatten()
         };
-        let Some((listener, answer)) = response else { return answers };
+        let Some((listener, response)) = next else { return responses };
         open.retain(|other| *other != listener);
-        answers.insert(listener, answer);
+        responses.insert(listener, response);
     }
 }
 
@@ -141,32 +142,32 @@ async fn ask_listener(
     node: u64,
     listener: &ListenerReport,
     is_used: bool,
-) -> ((u64, String), Answer) {
+) -> ((u64, String), ListenerResponse) {
     let address = &listener.advertised;
     let name = listener.name.clone();
     let question = ask_introduction(&admin.client.inner, address, cluster);
     let mut response = match tokio::time::timeout(TIMEOUT, question).await {
         Ok(Ok(bytes)) => match Introduction::decode(&bytes) {
-            Some(introduction) => Answer::Node(introduction),
+            Some(introduction) => ListenerResponse::Node(introduction),
             None if bytes.first() == Some(&TLS_ALERT)
                 || (listener.protocol == "http" && bytes.starts_with(b"HTTP/")) =>
             {
-                Answer::Proxy
+                ListenerResponse::Proxy
             }
             None if bytes.is_empty() => {
-                Answer::Missing("the connection is closed without a response".to_owned())
+                ListenerResponse::Missing("the connection is closed without a response".to_owned())
             }
-            None => Answer::Missing("another program responds".to_owned()),
+            None => ListenerResponse::Missing("another program responds".to_owned()),
         },
-        Ok(Err(error)) => Answer::Missing(error.to_string()),
-        Err(_) => Answer::Missing(format!("no response within {} s", TIMEOUT.as_secs())),
+        Ok(Err(error)) => ListenerResponse::Missing(error.to_string()),
+        Err(_) => ListenerResponse::Missing(format!("no response within {} s", TIMEOUT.as_secs())),
     };
     // A proxy that routes by TLS passes only real calls on.
     if is_used
-        && !matches!(response, Answer::Node(_))
+        && !matches!(response, ListenerResponse::Node(_))
         && admin.node_view(address, false, TIMEOUT).await.is_ok()
     {
-        response = Answer::Node(Introduction::Listener { node, name: name.clone() });
+        response = ListenerResponse::Node(Introduction::Listener { node, name: name.clone() });
     }
     ((node, name), response)
 }
@@ -181,32 +182,32 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
     let groups = groups(survey);
     let responses = &survey.addresses;
     let mut unchecked = Vec::new();
-    let place = Place::of(survey, &groups).filter(|_| !responses.is_empty());
+    let location = NetworkLocation::of(survey, &groups).filter(|_| !responses.is_empty());
     for (name, group) in &groups {
         missing(name, &groups, findings);
-        if shared(group, place.as_ref(), responses, findings) {
+        if shared(group, location.as_ref(), responses, findings) {
             continue;
         }
-        let Some(place) = &place else { continue };
-        let is_expected = place.is_expected(name, &groups, responses);
+        let Some(location) = &location else { continue };
+        let is_expected = location.is_expected(name, &groups, responses);
         let mut is_checked = true;
         for (id, listener) in group {
             let response = responses.get(&(*id, listener.name.clone()));
             let leads = match response {
                 Some(response) if is_at(response, *id, name) => continue,
                 // A load balancer may stand in front of the gateways.
-                Some(Answer::Node(Introduction::Listener { name: found, .. }))
+                Some(ListenerResponse::Node(Introduction::Listener { name: found, .. }))
                     if found == name && listener.protocol == "http" && users(group, listener).len() > 1 =>
                 {
                     continue;
                 }
-                Some(Answer::Node(Introduction::Listener { node, name })) => {
+                Some(ListenerResponse::Node(Introduction::Listener { node, name })) => {
                     format!("leads to the listener {name} of node {node}")
                 }
-                Some(Answer::Node(_)) => "leads to another cluster".to_owned(),
+                Some(ListenerResponse::Node(_)) => "leads to another cluster".to_owned(),
                 // HTTP clients stay at the address that they were given. So the port may be unpublished, or published
                 // under another number, without harm.
-                Some(Answer::Missing(_)) if is_expected && listener.protocol == "http" => {
+                Some(ListenerResponse::Missing(_)) if is_expected && listener.protocol == "http" => {
                     unchecked.push(format!(
                         "listener {name} of node {id}: {} does not lead to it from here; HTTP clients can use any address \
                          that does",
@@ -214,7 +215,9 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
                     ));
                     continue;
                 }
-                Some(Answer::Missing(why)) if is_expected => format!("does not lead to it from here ({why})"),
+                Some(ListenerResponse::Missing(why)) if is_expected => {
+                    format!("does not lead to it from here ({why})")
+                }
                 // It serves only its own machine.
                 None if is_loopback(&listener.bound) => continue,
                 _ => {
@@ -234,7 +237,7 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
             );
             // Behind a tunnel or a firewall, this program reaches no node although all clients may.
             let may_be_outside =
-                matches!(response, Some(Answer::Missing(_))) && !is_any_reached(name, responses);
+                matches!(response, Some(ListenerResponse::Missing(_))) && !is_any_reached(name, responses);
             let kind = if may_be_outside { &UNREACHABLE } else { &ADDRESS_WRONG };
             add(findings, kind, vec![*id], what, cure);
         }
@@ -269,8 +272,8 @@ fn users(group: &[(u64, &ListenerReport)], listener: &ListenerReport) -> Vec<u64
 /// Reports addresses that several nodes advertise, and returns whether there is one.
 fn shared(
     group: &[(u64, &ListenerReport)],
-    place: Option<&Place<'_>>,
-    responses: &Answers,
+    location: Option<&NetworkLocation<'_>>,
+    responses: &ListenerResponses,
     findings: &mut Vec<Finding>,
 ) -> bool {
     let before = findings.len();
@@ -283,7 +286,7 @@ fn shared(
         // Each machine may have the same listener on its loopback interface, which nobody uses.
         let is_private = is_loopback(bound)
             && group.iter().all(|(other_id, other)| !users.contains(other_id) || other.bound == *bound);
-        if is_private && place.is_none_or(|place| place.own.name != *name) {
+        if is_private && location.is_none_or(|location| location.own.name != *name) {
             continue;
         }
         let what = format!(

@@ -158,16 +158,16 @@ fn arrange(facts: &Facts, findings: &mut [Finding]) {
 
 impl Admin {
     /// Examines nodes, advertised addresses, partitions, groups, queues, transactions and bottlenecks.
-    /// [`Diagnosis::skipped`] lists those that did not answer in time and those that the user may not see.
+    /// [`Diagnosis::skipped`] lists those that did not respond in time and those that the user may not see.
     ///
     /// # Errors
-    /// The last error if no node answers.
+    /// The last error if no node responds.
     pub async fn diagnose(&self) -> Result<Diagnosis> {
         let mut facts = facts::gather(self).await?;
         let (mut findings, unread) = keys::examine(self, &facts).await;
-        findings.extend(groups::examine(&facts.groups, facts.now_ms));
+        findings.extend(groups::examine(&facts.groups, facts.wall_ms));
         findings.extend(queues::examine(&facts.queues));
-        findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
+        findings.extend(transactions::examine(&facts.transactions, facts.wall_ms));
         findings.extend(bottlenecks::examine(&facts.bottlenecks));
         let is_critical = findings.iter().any(|finding| finding.kind.urgency == Urgency::Critical);
         assert!(!is_critical, "a critical finding must come from the survey, or the status would miss it");

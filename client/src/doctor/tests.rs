@@ -1,6 +1,6 @@
 use super::examine::{all, nodes};
 use super::facts::{Facts, with_marked_keys};
-use super::groups::{GroupFacts, Waiting, examine};
+use super::groups::{GroupFacts, WaitingPartition, examine};
 use super::*;
 use crate::admin::cluster::MetadataVersions;
 use crate::admin::nodes::{CertificateReport, DiskHealth, DiskReport, NodeReport, NodeState};
@@ -13,7 +13,7 @@ use crate::verdict::tests::{cluster, damage, report, take_away};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::v1;
 
-const NOW_MS: i64 = 1_800_000_000_000;
+const WALL_MS: i64 = 1_800_000_000_000;
 const DAY_MS: i64 = 86_400_000;
 
 fn healthy() -> Facts {
@@ -31,7 +31,7 @@ fn healthy() -> Facts {
             flush_p99_micros: None,
             orphaned_bytes: 0,
         },
-        wall_clock_ms: NOW_MS,
+        wall_clock_ms: WALL_MS,
         open_files: 100,
         open_files_max: Some(1024),
         config: BTreeMap::from([("node.id".to_owned(), "1".to_owned())]),
@@ -82,7 +82,7 @@ fn healthy() -> Facts {
         queues: Vec::new(),
         transactions: Vec::new(),
         bottlenecks: Vec::new(),
-        now_ms: NOW_MS,
+        wall_ms: WALL_MS,
         skipped: Vec::new(),
     }
 }
@@ -436,7 +436,7 @@ fn reports_of_nodes_are_compared() {
             let certificate = |days: i64| CertificateReport {
                 listener: "kafka".into(),
                 subject: "CN=h".into(),
-                expires_at_ms: NOW_MS + days * DAY_MS,
+                expires_at_ms: WALL_MS + days * DAY_MS,
             };
             report.certificates = [-1, 3, 300].map(certificate).into();
         });
@@ -473,7 +473,7 @@ async fn the_marks_that_an_older_node_drops_come_from_a_newer_one() {
             ..Default::default()
         }
     };
-    broker.state.lock().nodes.extend([answer(Vec::new()), answer(vec!["num.partitions".to_owned()])]);
+    broker.state.lock().nodes.extend([response(Vec::new()), response(vec!["num.partitions".to_owned()])]);
     let mut facts = healthy();
     facts.survey.status.brokers.iter_mut().for_each(|broker| broker.grpc = "broker-1:7070".to_owned());
     assert_eq!(
@@ -504,15 +504,15 @@ fn a_group_is_stuck_only_if_a_record_has_waited_for_it() {
         has_members,
         lag: 7,
         missed: 0,
-        waiting: Some(Waiting {
+        waiting: Some(WaitingPartition {
             partition: TopicPartition::new("orders", 0),
             offset: 3,
-            committed_at_ms: NOW_MS - DAY_MS,
-            record_ms: Some(NOW_MS - minutes * 60_000),
+            committed_at_ms: WALL_MS - DAY_MS,
+            record_ms: Some(WALL_MS - minutes * 60_000),
         }),
     };
-    assert_eq!(examine(&[group(true, 1)], NOW_MS), []);
-    let findings = examine(&[group(true, 10), group(false, 10)], NOW_MS);
+    assert_eq!(examine(&[group(true, 1)], WALL_MS), []);
+    let findings = examine(&[group(true, 10), group(false, 10)], WALL_MS);
     assert_eq!(names(&findings), ["group-makes-no-progress", "group-without-members"].into());
     assert!(findings[0].what.contains("offset 3 of orders-0 for 10 minutes"), "{findings:?}");
 }

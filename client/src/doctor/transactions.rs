@@ -33,8 +33,9 @@ pub(super) async fn gather(admin: &Admin) -> Result<Vec<TransactionFacts>> {
 }
 
 /// Returns one finding for all overdue transactions, which names the oldest.
-pub(super) fn examine(open: &[TransactionFacts], now_ms: i64) -> Option<Finding> {
-    let age = |it: &TransactionFacts| Duration::from_millis(now_ms.saturating_sub(it.start_ms).max(0) as u64);
+pub(super) fn examine(open: &[TransactionFacts], wall_ms: i64) -> Option<Finding> {
+    let age =
+        |it: &TransactionFacts| Duration::from_millis(wall_ms.saturating_sub(it.start_ms).max(0) as u64);
     let overdue: Vec<_> = open.iter().filter(|it| age(it) > it.timeout + GRACE).collect();
     let oldest = overdue.iter().min_by_key(|it| it.start_ms)?;
     let others = match overdue.len() - 1 {

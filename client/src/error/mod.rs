@@ -343,7 +343,7 @@ impl Error {
         self.last_broker_error()
     }
 
-    /// Returns the broker's error code, if a broker answered.
+    /// Returns the broker's error code, if a broker responded.
     pub fn code(&self) -> Option<ErrorCode> {
         match self.0.kind {
             ErrorKind::Broker(code) => Some(code),

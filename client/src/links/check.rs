@@ -27,7 +27,7 @@ pub struct LinkCheck {
     pub bytes: u64,
     /// Estimated time of the first pass.
     pub duration: Option<Duration>,
-    /// The nodes here that have answered.
+    /// The nodes here that have responded.
     pub nodes: Vec<CheckedNode>,
     /// Obstacles first, then remarks.
     pub findings: Vec<LinkFinding>,
@@ -78,7 +78,7 @@ pub struct LinkFinding {
 }
 
 impl LinkCheck {
-    /// Whether the other cluster answers and nothing is lacking.
+    /// Whether the other cluster responds and nothing is lacking.
     pub fn passes(&self) -> bool {
         self.unreachable.is_none() && !self.findings.iter().any(|finding| finding.blocks)
     }

@@ -29,7 +29,7 @@ pub use settings::{Cutover, LinkKind, LinkLogin, LinkSasl, LinkSettings, LinkTls
 pub use status::{LinkCounters, LinkGroup, LinkPartition, LinkState, LinkStatus, LinkTopic};
 
 use crate::admin::Admin;
-use crate::call::{Effect, answers};
+use crate::call::{Effect, impl_call_response};
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
@@ -39,10 +39,10 @@ use std::time::Duration;
 use strandline_wire::v1;
 use strandline_wire::v1::links_client::LinksClient;
 
-/// Time for a node to answer a check. It gives the other nodes a minute.
+/// Time for a node to respond to a check. It gives the other nodes a minute.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
 
-responses!(
+impl_call_response!(
     CheckLinkResponse,
     MovedTopicsResponse,
     LinkStatusResponse,
@@ -63,8 +63,8 @@ impl Admin {
 /// Manages the links of a cluster. Created by [`Admin::links`]; cheap to clone.
 ///
 /// An empty name of a link means the cluster's only link, and an empty list of topics all topics of the link.
-/// [`list`](Self::list) and [`status`](Self::status) need the right to `describe` the cluster, all other methods the
-/// right to `alter` it. `REJECTED` means that there is no such link, or that a precondition is not met.
+/// [`list`](Self::list) and [`status`](Self::status) need the permission to `describe` the cluster, all other methods
+/// the right to `alter` it. `REJECTED` means that there is no such link, or that a precondition is not met.
 ///
 /// ```no_run
 /// use strandline_client::Client;

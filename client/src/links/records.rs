@@ -36,7 +36,7 @@ pub struct Difference {
 pub struct LostRecords {
     /// One range for each cut, ordered by partition and offset.
     pub ranges: Vec<LostRange>,
-    /// Nodes that did not answer, and may keep more.
+    /// Nodes that did not respond, and may keep more.
     pub silent_nodes: Vec<u64>,
 }
 

@@ -69,7 +69,7 @@ pub struct LinkStatus {
     pub problems: Vec<String>,
     /// Sums over the nodes, each since its start.
     pub counters: LinkCounters,
-    /// Nodes that did not answer. The partitions that they lead have no progress.
+    /// Nodes that did not respond. The partitions that they lead have no progress.
     pub silent_nodes: Vec<u64>,
 }
 

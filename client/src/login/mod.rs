@@ -35,7 +35,7 @@ const RENEWAL_WAIT: Duration = Duration::from_millis(500);
 /// Time for which a call waits if there is no valid token. It is below the time-outs of calls, so that the
 /// error names the provider and not the broker. The next call waits for the same token.
 const TOKEN_WAIT: Duration = Duration::from_millis(1500);
-/// Time after which a provider that has not answered is called again.
+/// Time after which a provider that has not responded is called again.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to renew a token that is still valid.
 const RENEW_AGAIN: Duration = Duration::from_secs(1);
@@ -214,7 +214,7 @@ impl Credentials {
     }
 
     /// Fetches a token from the file or the provider.
-    async fn fetch(self) -> Result<Current, StdError> {
+    async fn fetch(self) -> Result<CurrentToken, StdError> {
         let token = match &self.0 {
             Source::TokenFile(path) => Token::new(files::read_text(path)?),
             Source::Provider(provider) => {
@@ -228,7 +228,7 @@ impl Credentials {
         let header = header.unwrap_or_else(|| HeaderValue::from_static(""));
         let now = Instant::now();
         let lifetime = token.lifetime.map(|lifetime| lifetime.min(MAX_LIFETIME));
-        Ok(Current {
+        Ok(CurrentToken {
             header,
             renew_at: now + lifetime.unwrap_or(DEFAULT_LIFETIME).mul_f64(RENEW_AFTER),
             expires_at: lifetime.map(|lifetime| now + lifetime),
@@ -249,11 +249,11 @@ pub(crate) struct Login {
     /// `None` for credentials that change.
     fixed: Option<HeaderValue>,
     tokens: Mutex<Tokens>,
-    refused: Mutex<Option<Refused>>,
+    refused: Mutex<Option<RefusedToken>>,
 }
 
 /// The newest token that a broker refused.
-struct Refused {
+struct RefusedToken {
     header: HeaderValue,
     /// There is no other token, so the refusal is final.
     is_newest: bool,
@@ -261,7 +261,7 @@ struct Refused {
 
 #[derive(Default)]
 struct Tokens {
-    current: Option<Current>,
+    current: Option<CurrentToken>,
     /// The task that fetches the next token. It continues when the calls that wait for it give up, so that a slow
     /// provider is not started again and again.
     next: Option<(Task, Renewal)>,
@@ -275,7 +275,7 @@ struct Renewal {
     number: u64,
     asked_at: Instant,
     /// The token, or the text of the error.
-    result: Shared<oneshot::Receiver<Result<Current, String>>>,
+    result: Shared<oneshot::Receiver<Result<CurrentToken, String>>>,
 }
 
 impl Tokens {
@@ -300,7 +300,7 @@ impl Tokens {
 }
 
 #[derive(Clone)]
-struct Current {
+struct CurrentToken {
     header: HeaderValue,
     renew_at: Instant,
     /// `None` if unknown. A broker that finds it expired says so.
@@ -328,7 +328,7 @@ impl Login {
         waited.unwrap_or_else(|_| Err(no_token("its provider has not responded yet")))
     }
 
-    fn was_refused(&self, token: &Current) -> bool {
+    fn was_refused(&self, token: &CurrentToken) -> bool {
         self.refused.lock().as_ref().is_some_and(|refused| refused.header == token.header)
     }
 
@@ -363,12 +363,12 @@ impl Login {
         }
     }
 
-    fn is_valid(&self, token: &Current, now: Instant) -> bool {
+    fn is_valid(&self, token: &CurrentToken, now: Instant) -> bool {
         token.expires_at.is_none_or(|at| now < at) && !self.was_refused(token)
     }
 
     /// Stores the result of a renewal, unless another call that waited for it has done so.
-    fn end_renewal(&self, number: u64, fetched: &Result<Current, String>, now: Instant) {
+    fn end_renewal(&self, number: u64, fetched: &Result<CurrentToken, String>, now: Instant) {
         let mut tokens = self.tokens.lock();
         if tokens.next.take_if(|(_, renewal)| renewal.number == number).is_none() {
             return;
@@ -400,9 +400,9 @@ impl Login {
             Some(before) if before.header == *header => return !before.is_newest,
             _ => {}
         }
-        // A new token that is refused as well is a final answer.
+        // If the new token is refused as well, the refusal is final.
         let is_first = refused.is_none();
-        *refused = Some(Refused { header: header.clone(), is_newest: false });
+        *refused = Some(RefusedToken { header: header.clone(), is_newest: false });
         is_first
     }
 
@@ -419,18 +419,18 @@ fn no_token(why: impl fmt::Display) -> Status {
 }
 
 /// Reason why the connection to one broker cannot work, as TLS or the first bytes have shown. HTTP/2 passes only a
-/// text on, if anything, so the connection leaves its finding here.
+/// text on, if anything, so the connection leaves its diagnosis here.
 #[derive(Clone, Default)]
-pub(crate) struct Finding(Arc<Mutex<Found>>);
+pub(crate) struct ConnectionDiagnosis(Arc<Mutex<DiagnosisState>>);
 
 #[derive(Default)]
-struct Found {
+struct DiagnosisState {
     problem: Option<(ErrorKind, String)>,
     /// The last connection ended before the other side had sent anything.
     was_silent: bool,
 }
 
-impl Finding {
+impl ConnectionDiagnosis {
     /// Notes that TLS does not work.
     pub(crate) fn set(&self, message: String) {
         self.0.lock().problem = Some((ErrorKind::Authentication, message));
@@ -463,7 +463,7 @@ pub(crate) struct AuthorizedChannel {
     channel: Channel,
     login: Option<Arc<Login>>,
     cluster: ExpectedCluster,
-    finding: Finding,
+    diagnosis: ConnectionDiagnosis,
     /// The user for whom a gateway makes the calls.
     caller: Option<HeaderValue>,
     /// The node that advertises the address.
@@ -477,13 +477,13 @@ impl AuthorizedChannel {
         channel: Channel,
         login: Option<Arc<Login>>,
         cluster: ExpectedCluster,
-        finding: Finding,
+        diagnosis: ConnectionDiagnosis,
     ) -> Self {
         AuthorizedChannel {
             channel,
             login,
             cluster,
-            finding,
+            diagnosis,
             caller: None,
             node: None,
             is_misdirected: Arc::default(),
@@ -509,7 +509,7 @@ impl Service<Request<Body>> for AuthorizedChannel {
     type Future = BoxFuture<'static, Result<Response<Body>, StdError>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
-        self.channel.poll_ready(cx).map_err(|error| explained(error, &self.finding))
+        self.channel.poll_ready(cx).map_err(|error| explained(error, &self.diagnosis))
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
@@ -526,7 +526,7 @@ impl Service<Request<Body>> for AuthorizedChannel {
         let next = self.channel.clone();
         let mut channel = std::mem::replace(&mut self.channel, next);
         let login = self.login.clone();
-        let finding = self.finding.clone();
+        let diagnosis = self.diagnosis.clone();
         let cluster = self.cluster.clone();
         let is_misdirected = self.is_misdirected.clone();
         let learn = move |response: &Response<Body>| {
@@ -543,7 +543,7 @@ impl Service<Request<Body>> for AuthorizedChannel {
                     .call(request)
                     .await
                     .inspect(learn)
-                    .map_err(|error| explained(error, &finding));
+                    .map_err(|error| explained(error, &diagnosis));
             };
             let header = login.header().await?;
             // See `Token::none`.
@@ -551,7 +551,7 @@ impl Service<Request<Body>> for AuthorizedChannel {
                 request.headers_mut().insert(header::AUTHORIZATION, header.clone());
             }
             let mut response =
-                channel.call(request).await.inspect(learn).map_err(|error| explained(error, &finding))?;
+                channel.call(request).await.inspect(learn).map_err(|error| explained(error, &diagnosis))?;
             // A refusal has its status in the response headers.
             let refused = response
                 .headers()
@@ -568,8 +568,8 @@ impl Service<Request<Body>> for AuthorizedChannel {
 }
 
 /// Replaces the error of a connection that cannot work by the reason.
-fn explained(error: tonic::transport::Error, finding: &Finding) -> StdError {
-    match finding.get() {
+fn explained(error: tonic::transport::Error, diagnosis: &ConnectionDiagnosis) -> StdError {
+    match diagnosis.get() {
         Some((kind, message)) => NotSent::status(message, kind).into(),
         None => error.into(),
     }

@@ -1,4 +1,4 @@
-//! A cluster of one broker in memory, for tests of how the client reacts to answers. It coordinates one
+//! A cluster of one broker in memory, for tests of how the client reacts to responses. It coordinates one
 //! member of one group. Of each log it keeps only the end; the value of each record is its offset.
 
 pub(crate) mod fixtures;
@@ -79,7 +79,7 @@ pub(crate) struct State {
     pub(crate) commit_step_ms: i64,
     /// Accepted calls that change something, and metadata requests, in order.
     pub(crate) calls: Vec<String>,
-    /// Answers to the next calls of `DescribeNodes`.
+    /// Responses to the next calls of `DescribeNodes`.
     pub(crate) nodes: VecDeque<DescribeNodesResponse>,
     /// The assignment that members get, as if another member led the group.
     pub(crate) assignment: Option<Bytes>,

@@ -14,21 +14,21 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = ReceiverStream<Result<T, Status>>;
+type CallResult<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 macro_rules! calls {
-    ($($name:ident: $request:ident -> $response:ident $(= |$state:ident, $asked:ident| $answer:expr)?;)*) => {
+    ($($name:ident: $request:ident -> $response:ident $(= |$state:ident, $asked:ident| $body:expr)?;)*) => {
         $(
             #[allow(unreachable_code, unused_variables, clippy::needless_update)]
-            async fn $name(&self, request: Request<$request>) -> Answer<$response> {
+            async fn $name(&self, request: Request<$request>) -> CallResult<$response> {
                 if let Some(error) = self.0.fault(stringify!($name)).await {
                     return Ok(Response::new($response { error: Some(error), ..Default::default() }));
                 }
                 $({
                     let mut state = self.0.state.lock();
                     let ($state, $asked) = (&mut *state, request.into_inner());
-                    return Ok(Response::new($answer));
+                    return Ok(Response::new($body));
                 })?
                 Err(Status::unimplemented(stringify!($name)))
             }
@@ -39,12 +39,12 @@ macro_rules! calls {
 pub(super) struct Service(pub(super) Arc<Broker>);
 
 impl Service {
-    /// Spawns `serve` as the task that answers a stream of requests.
+    /// Spawns `serve` as the task that serves a stream of requests.
     fn stream<Q, A: Send + 'static, F: Future<Output = Option<()>> + Send + 'static>(
         &self,
         request: Request<Q>,
         serve: impl FnOnce(Arc<Broker>, Q, mpsc::Sender<Result<A, Status>>) -> F,
-    ) -> Answer<Answers<A>> {
+    ) -> CallResult<ResponseStream<A>> {
         let (sender, responses) = mpsc::channel(64);
         tokio::spawn(serve(self.0.clone(), request.into_inner(), sender));
         Ok(Response::new(ReceiverStream::new(responses)))
@@ -52,9 +52,9 @@ impl Service {
 }
 
 impl Strandline for Service {
-    type ProduceStream = Answers<ProduceResponse>;
-    type FetchStream = Answers<FetchResponse>;
-    type RemoveNodeStream = Answers<RemoveNodeProgress>;
+    type ProduceStream = ResponseStream<ProduceResponse>;
+    type FetchStream = ResponseStream<FetchResponse>;
+    type RemoveNodeStream = ResponseStream<RemoveNodeProgress>;
 
     calls! {
         init_producer_id: InitProducerIdRequest -> InitProducerIdResponse = |state, asked| {
@@ -138,12 +138,12 @@ impl Strandline for Service {
         delete_offsets: DeleteOffsetsRequest -> AdminResponse;
     }
 
-    async fn metadata(&self, request: Request<MetadataRequest>) -> Answer<MetadataResponse> {
+    async fn metadata(&self, request: Request<MetadataRequest>) -> CallResult<MetadataResponse> {
         self.0.fault("metadata").await;
         Ok(Response::new(self.0.state.lock().metadata(request.get_ref())))
     }
 
-    async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
+    async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> CallResult<ListOffsetsResponse> {
         self.0.fault("list_offsets").await;
         let mut state = self.0.state.lock();
         let written_ms = state.written_ms;
@@ -167,11 +167,17 @@ impl Strandline for Service {
         Ok(Response::new(ListOffsetsResponse { partitions }))
     }
 
-    async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Answer<Answers<RemoveNodeProgress>> {
+    async fn remove_node(
+        &self,
+        _: Request<RemoveNodeRequest>,
+    ) -> CallResult<ResponseStream<RemoveNodeProgress>> {
         Err(Status::unimplemented("remove_node"))
     }
 
-    async fn produce(&self, request: Request<Streaming<ProduceRequest>>) -> Answer<Answers<ProduceResponse>> {
+    async fn produce(
+        &self,
+        request: Request<Streaming<ProduceRequest>>,
+    ) -> CallResult<ResponseStream<ProduceResponse>> {
         self.stream(request, |broker, mut requests, sender| async move {
             loop {
                 let request = requests.next().await?.ok()?;
@@ -185,7 +191,10 @@ impl Strandline for Service {
         })
     }
 
-    async fn fetch(&self, request: Request<Streaming<FetchRequest>>) -> Answer<Answers<FetchResponse>> {
+    async fn fetch(
+        &self,
+        request: Request<Streaming<FetchRequest>>,
+    ) -> CallResult<ResponseStream<FetchResponse>> {
         self.stream(request, |broker, mut requests, sender| async move {
             loop {
                 let request = requests.next().await?.ok()?;

@@ -11,8 +11,8 @@ pub(crate) struct Transactions {
     /// The epoch that ended last and whether it was committed, if its producer may ask again.
     last: Option<(i32, bool)>,
     pending: Vec<OffsetCommitRequest>,
-    /// Number of ends that take effect and are then answered with an unknown outcome.
-    pub(crate) lost_answers: usize,
+    /// Number of ends that take effect and then return an unknown outcome.
+    pub(crate) lost_responses: usize,
     /// Epoch, base sequence and number of records of each batch that arrived.
     pub(crate) batches: Vec<(i16, i32, i32)>,
 }
@@ -28,7 +28,7 @@ impl Transactions {
         std::mem::take(&mut self.pending)
     }
 
-    fn answer(&self, code: Option<ErrorCode>) -> ProducerResponse {
+    fn response(&self, code: Option<ErrorCode>) -> ProducerResponse {
         let identity = Some(ProducerIdentity { producer_id: 9, producer_epoch: self.epoch });
         ProducerResponse { error: code.and_then(error), identity, metadata_leader: Some(1) }
     }
@@ -48,7 +48,7 @@ impl State {
         self.calls.push("begin".to_owned());
         self.transactions.close(false);
         self.transactions.last = None;
-        self.transactions.answer(None)
+        self.transactions.response(None)
     }
 
     pub(super) fn add_offsets(&mut self, request: AddTransactionOffsetsRequest) -> AdminResponse {
@@ -70,12 +70,12 @@ impl State {
         let code = match transactions.last.filter(|(last, _)| *last == epoch) {
             None => Some(ErrorCode::ProducerFenced),
             Some((_, commit)) if commit != request.commit => Some(ErrorCode::Rejected),
-            Some(_) if transactions.lost_answers > 0 => {
-                transactions.lost_answers -= 1;
+            Some(_) if transactions.lost_responses > 0 => {
+                transactions.lost_responses -= 1;
                 Some(ErrorCode::OutcomeUnknown)
             }
             Some(_) => None,
         };
-        transactions.answer(code)
+        transactions.response(code)
     }
 }

@@ -1,4 +1,4 @@
-//! Requests and answers of the Produce stream, and what a response means for a batch.
+//! Requests and responses of the Produce stream, and what a response means for a batch.
 //!
 //! Known limitation: when the outcome of a record stays unknown for good, the batches after it in that partition are
 //! reported as unknown too (`ended_unacknowledged`). Sending them again under their old numbers could settle them,
@@ -110,7 +110,7 @@ pub(super) fn ended_unacknowledged(verdict: Verdict, last: Option<Error>) -> Err
 }
 
 /// The response to one attempt to send a batch.
-pub(super) enum Answer<'a> {
+pub(super) enum BatchResponse<'a> {
     /// The broker's result.
     Result(&'a v1::ProducePartitionResult),
     /// No response arrived, for this reason.
@@ -128,10 +128,10 @@ fn key_duplicates(reported: &[v1::RepeatedRecord]) -> Box<[(u32, i64)]> {
 }
 
 /// Derives the outcome of the attempt from its response.
-pub(super) fn interpret(response: &Answer<'_>) -> (Outcome, Option<BatchReceipt>, Option<Error>) {
+pub(super) fn interpret(response: &BatchResponse<'_>) -> (Outcome, Option<BatchReceipt>, Option<Error>) {
     let result = match response {
-        Answer::Lost(error) => return (Outcome::Unknown, None, Some((*error).clone())),
-        Answer::Result(result) => result,
+        BatchResponse::Lost(error) => return (Outcome::Unknown, None, Some((*error).clone())),
+        BatchResponse::Result(result) => result,
     };
     let Some(error) = Error::from_wire(result.error.as_ref()) else {
         let receipt = BatchReceipt {
@@ -164,11 +164,11 @@ mod tests {
 
     fn outcome(code: ErrorCode) -> Outcome {
         let error = Some(v1::Error { code: code as i32, ..Default::default() });
-        interpret(&Answer::Result(&v1::ProducePartitionResult { error, ..Default::default() })).0
+        interpret(&BatchResponse::Result(&v1::ProducePartitionResult { error, ..Default::default() })).0
     }
 
     #[test]
-    fn an_answer_that_leaves_the_outcome_open_is_never_taken_for_a_refusal() {
+    fn a_response_that_leaves_the_outcome_open_is_never_taken_for_a_refusal() {
         for number in 1..=45 {
             let code = ErrorCode::try_from(number).unwrap();
             let open = crate::error::code_may_have_happened(code);
@@ -185,7 +185,7 @@ mod tests {
     fn a_duplicate_older_than_the_brokers_window_counts_as_appended_without_an_offset() {
         let error = Some(v1::Error { code: ErrorCode::DuplicateSequence as i32, ..Default::default() });
         let result = v1::ProducePartitionResult { error, ..Default::default() };
-        let (outcome, receipt, error) = interpret(&Answer::Result(&result));
+        let (outcome, receipt, error) = interpret(&BatchResponse::Result(&result));
         assert_eq!(outcome, Outcome::Appended);
         assert_eq!(receipt, Some(BatchReceipt { retry_deduplicated: true, ..BatchReceipt::default() }));
         assert!(error.is_none());

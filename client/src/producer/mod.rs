@@ -2,7 +2,7 @@
 //!
 //! `send` encodes a record into the open batch of its partition ([`accumulator`]) and returns a handle for
 //! the result ([`delivery`]). One background task ([`sender`]) takes due batches, numbers them ([`window`]),
-//! combines those for the same broker into one request, and settles them as answers arrive.
+//! combines those for the same broker into one request, and settles them as responses arrive.
 
 mod accumulator;
 mod call;
@@ -28,7 +28,7 @@ pub use delivery::DeliveryHandle;
 pub use send::TrySendError;
 use sender::{Sender, SenderOptions};
 pub use shared::ProducerStatistics;
-use shared::Shared;
+use shared::SharedState;
 pub use sink::ProducerSink;
 use std::fmt;
 use std::sync::Arc;
@@ -274,7 +274,7 @@ impl ProducerBuilder {
             compression: self.compression,
             compression_level: self.compression_level,
         };
-        let shared = Shared::new(Accumulator::new(limits, inner.fork_rng()), self.buffer_bytes);
+        let shared = SharedState::new(Accumulator::new(limits, inner.fork_rng()), self.buffer_bytes);
         let transactional = self.transactional_id.map(|id| {
             let client = self.client.clone();
             let shared = shared.clone();
@@ -289,7 +289,7 @@ impl ProducerBuilder {
             )
         });
         let options = SenderOptions {
-            transaction: transactional.as_ref().map(|id| id.link.clone()),
+            transaction: transactional.as_ref().map(|id| id.state.clone()),
             acks: self.acks,
             idempotent,
             max_in_flight: self.max_in_flight,
@@ -347,7 +347,7 @@ pub struct Producer {
 
 struct Handle {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     buffer_bytes: usize,
     delivery_timeout: Duration,
     lookups: parking_lot::Mutex<send::Lookups>,
@@ -376,7 +376,7 @@ impl Producer {
     ///
     /// # Errors
     /// Returns `UNKNOWN_TOPIC_OR_PARTITION` if the topic does not exist, and the last error if no broker
-    /// answers within the client's operation time-out.
+    /// responds within the client's operation time-out.
     pub async fn topic(&self, name: &str) -> Result<Arc<TopicDescription>> {
         let topic = self.inner.client.inner.topic(name, self.inner.auto_create_topics).await?;
         self.put_topic(&topic);

@@ -12,16 +12,16 @@ use rand::rngs::StdRng;
 const MAX_BATCHES: usize = 8;
 
 #[derive(Debug)]
-pub(crate) struct Sticky {
+pub(crate) struct StickyPartitioner {
     current: Option<i32>,
     bytes: usize,
     /// Batches of the current partition that were sent.
     batches: usize,
 }
 
-impl Sticky {
+impl StickyPartitioner {
     pub(crate) fn new() -> Self {
-        Sticky { current: None, bytes: 0, batches: 0 }
+        StickyPartitioner { current: None, bytes: 0, batches: 0 }
     }
 
     /// Moves on to the next partition if that splits no batch: at once if the producer `is_idle`, and otherwise after
@@ -37,7 +37,7 @@ impl Sticky {
         if is_idle || self.batches >= MAX_BATCHES {
             let mut others = available[at + 1..].iter().chain(&available[..at]).copied();
             if let Some(next) = others.find(|partition| queued(*partition) == 0) {
-                *self = Sticky { current: Some(next), ..Sticky::new() };
+                *self = StickyPartitioner { current: Some(next), ..StickyPartitioner::new() };
             }
         }
     }
@@ -60,7 +60,7 @@ impl Sticky {
             }
             previous => {
                 let next = Self::draw(previous, available, queued, rng);
-                *self = Sticky { current: Some(next), ..Sticky::new() };
+                *self = StickyPartitioner { current: Some(next), ..StickyPartitioner::new() };
                 next
             }
         };
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn records_without_a_key_change_partition_after_each_batch() {
         let mut rng = fork(1, 2);
-        let mut sticky = Sticky::new();
+        let mut sticky = StickyPartitioner::new();
         let mut runs: Vec<(i32, usize)> = Vec::new();
         for _ in 0..1000 {
             let p = sticky.pick(100, 1000, &[0, 1, 2, 3], |_| 0, &mut rng);
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn all_partitions_get_about_the_same() {
         let mut rng = fork(5, 2);
-        let mut sticky = Sticky::new();
+        let mut sticky = StickyPartitioner::new();
         let mut counts = BTreeMap::new();
         for _ in 0..12_000 {
             *counts.entry(sticky.pick(1, 1, &[0, 1, 2, 3, 4, 5], |_| 0, &mut rng)).or_insert(0) += 1;
@@ -128,13 +128,13 @@ mod tests {
     #[test]
     fn partitions_without_a_leader_are_avoided_and_long_queues_get_less() {
         let mut rng = fork(3, 2);
-        let mut sticky = Sticky::new();
+        let mut sticky = StickyPartitioner::new();
         let first = sticky.pick(1, usize::MAX, &[0, 1, 2], |_| 0, &mut rng);
         let rest: Vec<i32> = [0, 1, 2].into_iter().filter(|p| *p != first).collect();
         let second = sticky.pick(1, usize::MAX, &rest, |_| 0, &mut rng);
         assert_ne!(first, second);
 
-        let mut sticky = Sticky::new();
+        let mut sticky = StickyPartitioner::new();
         let slow = (0..9000)
             .filter(|_| sticky.pick(1, 1, &[0, 1, 2], |p| usize::from(p == 2), &mut rng) == 2)
             .count();

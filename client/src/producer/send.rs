@@ -7,7 +7,7 @@ use crate::deadline;
 use crate::error::{Error, ErrorKind, Result};
 use crate::metadata::TopicDescription;
 use crate::record_ref::RecordRef;
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 #[cfg(feature = "opentelemetry")]
 use crate::telemetry::TracedSend;
 use crate::types::{MAX_DECOMPRESSED_BYTES, Record};
@@ -140,7 +140,7 @@ impl Producer {
         for run in records.chunk_by(|one, next| one.topic == next.topic) {
             let is_known = self.inner.shared.accumulator.lock().knows(run[0].topic);
             if !is_known {
-                let topic = self.inner.client.inner.cached(run[0].topic, self.need(&run[0]))?;
+                let topic = self.inner.client.inner.cached(run[0].topic, self.requirements(&run[0]))?;
                 self.put_topic(&topic);
             }
         }
@@ -298,7 +298,7 @@ impl Producer {
                     memory.forget();
                     return Ok(handle);
                 }
-                let lookup = self.inner.client.inner.resolve(record.topic, self.need(&record));
+                let lookup = self.inner.client.inner.resolve(record.topic, self.requirements(&record));
                 let topic = deadline::instead(end, lookup).await?;
                 self.put_topic(&topic);
             }
@@ -331,8 +331,8 @@ impl Producer {
     /// Takes the record's topic from the client's cache, or else starts its lookup and returns an error.
     fn look_up_in_background(&self, record: &RecordRef<'_>) -> Result<()> {
         let inner = self.inner.client.inner.clone();
-        let need = self.need(record);
-        if let Some(topic) = inner.cached(record.topic, need) {
+        let requirements = self.requirements(record);
+        if let Some(topic) = inner.cached(record.topic, requirements) {
             self.put_topic(&topic);
             return Ok(());
         }
@@ -352,7 +352,7 @@ impl Producer {
         if lookups.len() < LOOKUPS_MAX && lookups.insert(key.clone(), None).is_none() {
             let producer = Arc::downgrade(&self.inner);
             self.inner.runtime.spawn(async move {
-                let found = inner.resolve(&key.0, need).await;
+                let found = inner.resolve(&key.0, requirements).await;
                 let Some(producer) = producer.upgrade().map(|inner| Producer { inner }) else { return };
                 match found.map(|topic| producer.put_topic(&topic)) {
                     Ok(()) => producer.inner.lookups.lock().remove(&key),
@@ -365,8 +365,12 @@ impl Producer {
         Err(Error::new(ErrorKind::WouldBlock, message))
     }
 
-    fn need(&self, record: &RecordRef<'_>) -> Need {
-        Need { partition: record.partition, create: self.inner.auto_create_topics, current: false }
+    fn requirements(&self, record: &RecordRef<'_>) -> TopicRequirements {
+        TopicRequirements {
+            partition: record.partition,
+            create: self.inner.auto_create_topics,
+            current: false,
+        }
     }
 
     pub(super) fn put_topic(&self, topic: &TopicDescription) {

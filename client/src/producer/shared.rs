@@ -26,7 +26,7 @@ pub struct ProducerStatistics {
     pub buffered_bytes: usize,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub(super) accumulator: Mutex<Accumulator>,
     /// One permit for each byte of `buffer_bytes`.
     pub(super) memory: Semaphore,
@@ -66,9 +66,9 @@ impl Failures {
     }
 }
 
-impl Shared {
+impl SharedState {
     pub(super) fn new(accumulator: Accumulator, buffer_bytes: usize) -> Arc<Self> {
-        Arc::new(Shared {
+        Arc::new(SharedState {
             accumulator: Mutex::new(accumulator),
             memory: Semaphore::new(buffer_bytes),
             memory_waiters: AtomicUsize::new(0),
@@ -126,10 +126,10 @@ impl Shared {
 }
 
 /// Counts a send as waiting for memory until it is dropped.
-pub(super) struct MemoryWaiter<'a>(&'a Shared);
+pub(super) struct MemoryWaiter<'a>(&'a SharedState);
 
 impl<'a> MemoryWaiter<'a> {
-    pub(super) fn new(shared: &'a Shared) -> Self {
+    pub(super) fn new(shared: &'a SharedState) -> Self {
         shared.memory_waiters.fetch_add(1, Ordering::AcqRel);
         shared.signal();
         MemoryWaiter(shared)

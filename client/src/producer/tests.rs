@@ -208,8 +208,8 @@ async fn a_topic_created_again_with_fewer_partitions_is_followed() {
 #[tokio::test(start_paused = true)]
 async fn results_are_available_before_a_flush_on_another_thread_returns() {
     /// Checks the accumulator when the result arrives, on the sender's thread.
-    struct Looks(Arc<Shared>, AtomicBool);
-    impl std::task::Wake for Looks {
+    struct AccumulatorCheck(Arc<SharedState>, AtomicBool);
+    impl std::task::Wake for AccumulatorCheck {
         fn wake(self: Arc<Self>) {
             self.1.store(self.0.accumulator.lock().is_idle(), Ordering::Release);
         }
@@ -217,7 +217,7 @@ async fn results_are_available_before_a_flush_on_another_thread_returns() {
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(100)).build().unwrap();
     with_topic(&producer);
     let mut handle = producer.send(Record::to("t").value("v")).await.unwrap();
-    let looks = Arc::new(Looks(producer.inner.shared.clone(), AtomicBool::new(false)));
+    let looks = Arc::new(AccumulatorCheck(producer.inner.shared.clone(), AtomicBool::new(false)));
     let waker = std::task::Waker::from(looks.clone());
     assert!(std::pin::Pin::new(&mut handle).poll(&mut std::task::Context::from_waker(&waker)).is_pending());
     producer.flush().await.unwrap();

@@ -5,7 +5,7 @@ use super::source::{LOOKUP_PERIOD, Source, stub};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
 use crate::metadata::Route;
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{TopicId, bounded, id_bytes};
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl Outcome {
     }
 }
 
-crate::call::answers!(AcknowledgeResponse);
+crate::call::impl_call_response!(AcknowledgeResponse);
 
 impl Source {
     /// Returns one result for each outcome.
@@ -133,11 +133,11 @@ impl Source {
     async fn attempt(&self, topic_id: TopicId, request: &v1::AcknowledgeRequest) -> Result<Vec<v1::Error>> {
         let inner = &self.inner;
         let partition = request.partition;
-        let need = Need { partition: Some(partition), ..Need::CURRENT };
+        let requirements = TopicRequirements { partition: Some(partition), ..TopicRequirements::CURRENT };
         let known = self.describe().await?;
         // Another client may have received the record, with newer metadata.
-        let is_known = known.id == topic_id && need.is_met_by(&known);
-        if !is_known && inner.resolve(&self.topic, need).await?.id != topic_id {
+        let is_known = known.id == topic_id && requirements.is_met_by(&known);
+        if !is_known && inner.resolve(&self.topic, requirements).await?.id != topic_id {
             let message = "the receipt is from a deleted topic of this name, or from another cluster";
             let error = Error::new(ErrorKind::Broker(ErrorCode::Rejected), message);
             return Err(error.with_reason(Reason::StaleReceipt));

@@ -44,11 +44,11 @@ pub(super) struct Receiver {
     turn: usize,
 }
 
-/// The findings of one call.
+/// The responses and errors that one call has seen so far.
 #[derive(Default)]
-struct Findings {
+struct ReceiveProgress {
     /// Partitions whose leader has responded.
-    answered: BTreeSet<i32>,
+    responded_partitions: BTreeSet<i32>,
     full: BTreeMap<i32, Error>,
     last_error: Option<Error>,
 }
@@ -83,7 +83,7 @@ impl Receiver {
 
     async fn run(&mut self, options: ReceiveOptions, end: Option<Instant>) -> Result<Vec<LockedRecord>> {
         let mut metadata = self.source.inner.metadata_version();
-        let mut findings = Findings::default();
+        let mut progress = ReceiveProgress::default();
         loop {
             let topic = self.source.describe().await?;
             let now = Instant::now();
@@ -91,24 +91,27 @@ impl Receiver {
             let left = end.map_or(WAIT_MAX, |end| end.saturating_duration_since(now).min(WAIT_MAX));
             if let Some(end) = end.filter(|_| left.is_zero()) {
                 let is_complete =
-                    self.requests.is_empty() && findings.answered.len() >= topic.partitions.len();
-                if is_complete || now >= end + self.patience() * GRACE_TURNS && !findings.answered.is_empty()
+                    self.requests.is_empty() && progress.responded_partitions.len() >= topic.partitions.len();
+                if is_complete
+                    || now >= end + self.patience() * GRACE_TURNS && !progress.responded_partitions.is_empty()
                 {
-                    return findings.full.into_values().next().map_or(Ok(Vec::new()), Err);
+                    return progress.full.into_values().next().map_or(Ok(Vec::new()), Err);
                 }
                 if now >= end + self.source.inner.options.operation_timeout {
-                    let error = findings.last_error.map(|error| error.give_up("gave up at the timeout"));
+                    let error = progress.last_error.map(|error| error.give_up("gave up at the timeout"));
                     return Err(error.unwrap_or_else(|| Error::timed_out("no leader responded in time")));
                 }
             }
-            let mut targets = self.targets(&topic, &mut findings);
+            let mut targets = self.targets(&topic, &mut progress);
             self.requests.retain(|address, request| targets.get(address) == Some(&request.target));
             if left.is_zero() {
-                targets.retain(|_, target| target.partitions.iter().any(|p| !findings.answered.contains(p)));
+                targets.retain(|_, target| {
+                    target.partitions.iter().any(|p| !progress.responded_partitions.contains(p))
+                });
             }
             // Rounded up, or the last request would end just before the wait does.
             let wait = Duration::from_millis(left.as_nanos().div_ceil(1_000_000) as u64);
-            let turn_ends = self.ask(targets, options.max_wait(wait), &findings, now);
+            let turn_ends = self.ask(targets, options.max_wait(wait), &progress, now);
             let times = self.paused.values().copied().chain(turn_ends).chain(end.filter(|end| *end > now));
             let wake = times.fold(self.source.look_up(), Instant::min);
             let (address, response) = tokio::select! {
@@ -118,7 +121,7 @@ impl Receiver {
                 () = sleep_until(wake) => continue,
             };
             let request = self.requests.remove(&address).expect("it has just responded");
-            self.note(&request.target, response.errors, &mut findings)?;
+            self.note(&request.target, response.errors, &mut progress)?;
             if !response.has_records {
                 self.empty.insert(address, Instant::now() + EMPTY_FOR);
                 continue;
@@ -134,11 +137,15 @@ impl Receiver {
     }
 
     /// Returns the partitions to ask for, by the address of their leader.
-    fn targets(&self, topic: &TopicDescription, findings: &mut Findings) -> BTreeMap<Arc<str>, Target> {
+    fn targets(
+        &self,
+        topic: &TopicDescription,
+        progress: &mut ReceiveProgress,
+    ) -> BTreeMap<Arc<str>, Target> {
         let mut targets = BTreeMap::new();
         for described in topic.partitions.iter().filter(|p| !self.paused.contains_key(&p.partition)) {
             let Some(address) = described.leader.and_then(|id| self.source.inner.broker_address(id)) else {
-                let error = findings.last_error.insert(self.source.no_leader(described.partition));
+                let error = progress.last_error.insert(self.source.no_leader(described.partition));
                 self.source.inner.note_retry(error);
                 continue;
             };
@@ -154,7 +161,7 @@ impl Receiver {
         &mut self,
         targets: BTreeMap<Arc<str>, Target>,
         options: ReceiveOptions,
-        findings: &Findings,
+        progress: &ReceiveProgress,
         now: Instant,
     ) -> Option<Instant> {
         let patience = self.patience();
@@ -169,7 +176,10 @@ impl Receiver {
                 targets.iter().enumerate().cycle().skip(self.turn % count).take(count)
             {
                 let is_empty = self.empty.contains_key(address)
-                    || target.partitions.iter().all(|partition| findings.answered.contains(partition));
+                    || target
+                        .partitions
+                        .iter()
+                        .all(|partition| progress.responded_partitions.contains(partition));
                 if !is_empty && !self.requests.contains_key(address) {
                     let at_once = options.max_wait(Duration::ZERO);
                     let request = Request::start(&self.source, address.clone(), target.clone(), at_once);
@@ -202,10 +212,15 @@ impl Receiver {
     }
 
     /// Notes a response. Returns an error that a retry does not mend.
-    fn note(&mut self, target: &Target, errors: Vec<(i32, Error)>, findings: &mut Findings) -> Result<()> {
+    fn note(
+        &mut self,
+        target: &Target,
+        errors: Vec<(i32, Error)>,
+        progress: &mut ReceiveProgress,
+    ) -> Result<()> {
         let inner = &self.source.inner;
-        findings.answered.extend(&target.partitions);
-        findings.full.retain(|partition, _| !target.partitions.contains(partition));
+        progress.responded_partitions.extend(&target.partitions);
+        progress.full.retain(|partition, _| !target.partitions.contains(partition));
         let mut resume = None;
         for (partition, error) in errors {
             if !error.is_retriable() {
@@ -214,15 +229,15 @@ impl Receiver {
             inner.note_retry(&error);
             if error.reason() == Some(Reason::QueueFull) {
                 // The broker reports this after its wait, so asking again at once does not spin.
-                findings.full.insert(partition, error);
+                progress.full.insert(partition, error);
                 continue;
             }
-            findings.answered.remove(&partition);
+            progress.responded_partitions.remove(&partition);
             if !inner.hint(target.topic_id, partition, &error) {
                 let at = resume.get_or_insert_with(|| Instant::now() + inner.delay(&mut self.backoff));
                 self.paused.insert(partition, *at);
             }
-            findings.last_error = Some(error);
+            progress.last_error = Some(error);
         }
         Ok(())
     }

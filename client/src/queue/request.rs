@@ -3,7 +3,7 @@
 use super::source::{Source, stub};
 use super::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use crate::connection::Connection;
-use crate::decoding::{Undecoded, decompressed_bytes};
+use crate::decoding::{DecodeError, decompressed_bytes};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::read::damaged;
 use crate::types::{ConsumerRecord, TopicId, TopicPartition, id_bytes, millis};
@@ -50,7 +50,7 @@ pub(super) struct Response {
     pub(super) errors: Vec<(i32, Error)>,
 }
 
-crate::call::answers!(ReceiveResponse);
+crate::call::impl_call_response!(ReceiveResponse);
 
 impl Request {
     pub(super) fn start(
@@ -196,7 +196,7 @@ fn decode(
         let unreadable = |error| damaged(&tp, offset, &error);
         let (header, bytes) = batches.next().ok_or_else(missing)?.map_err(unreadable)?;
         let batch = match source.decoding.decode(bytes, offset, records.is_empty()) {
-            Err(Undecoded::Busy | Undecoded::TooLarge { .. }) if !records.is_empty() => break,
+            Err(DecodeError::Busy | DecodeError::TooLarge { .. }) if !records.is_empty() => break,
             batch => batch.map_err(|why| why.into_error(&tp, offset))?,
         };
         for record in batch.iter() {

@@ -1,15 +1,15 @@
 //! Single reads: some records of one partition, without a consumer.
 //!
-//! This is for programs such as gateways and record browsers, which answer separate questions about a log and
+//! This is for programs such as gateways and record browsers, which serve separate requests for a log and
 //! keep no position between them. A [`Consumer`](crate::Consumer) fetches ahead and is much faster at reading
 //! continuously.
 
-use crate::call::{Answer, Effect, Via};
+use crate::call::{CallResponse, Effect, Via};
 use crate::client::Client;
 use crate::deadline;
-use crate::decoding::{Decoding, Undecoded, decompressed_bytes, verify};
+use crate::decoding::{DecodeError, Decoding, decompressed_bytes, verify};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::isolation::{Aborted, readable_end};
+use crate::isolation::{AbortedTransactions, readable_end};
 use crate::types::{ConsumerRecord, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -53,9 +53,9 @@ pub struct Page {
     pub log_start_offset: i64,
 }
 
-impl Answer for v1::FetchResponse {
+impl CallResponse for v1::FetchResponse {
     /// Requests name one partition. An offset outside of the log is not an error of the call, because the
-    /// answer has the log's bounds.
+    /// response has the log's bounds.
     fn error(&self) -> Option<&v1::Error> {
         let error = self.partitions.first()?.error.as_ref();
         error.filter(|error| error.code != ErrorCode::OffsetOutOfRange as i32)
@@ -75,7 +75,7 @@ impl Client {
     /// * [`ErrorKind::Corrupt`]: a batch is damaged.
     /// * `UNKNOWN_TOPIC_OR_PARTITION`: the topic does not exist.
     /// * [`ErrorKind::Invalid`]: the topic has no such partition.
-    /// * The last error, if the leader does not answer within the client's operation time-out.
+    /// * The last error, if the leader does not respond within the client's operation time-out.
     pub async fn read(
         &self,
         partition: &TopicPartition,
@@ -86,7 +86,7 @@ impl Client {
         let timeout = self.inner.options.operation_timeout;
         let mut offset = self.inner.operation(self.offset_or_end(partition, from)).await?;
         loop {
-            // The broker must answer before the client's own time-out.
+            // The broker must respond before the client's own time-out.
             let left = end.saturating_duration_since(Instant::now());
             let wait = left.min(self.inner.options.request_timeout / 2);
             let fetch = self.fetch_batches(partition, offset, options.max_bytes, wait);
@@ -209,7 +209,7 @@ pub(crate) fn page(
         high_watermark: readable_end(&result),
         log_start_offset: result.log_start_offset,
     };
-    let aborted = Aborted::new(result.aborted);
+    let aborted = AbortedTransactions::new(result.aborted);
     let mut room = decoding.room();
     for batch in SharedBatchIter::new(result.batches) {
         let (header, bytes) = batch.map_err(|error| damaged(tp, page.next_offset, &error))?;
@@ -221,7 +221,7 @@ pub(crate) fn page(
         let decoded = match decoding.decode(bytes, page.next_offset, page.records.is_empty()) {
             Ok(decoded) => decoded,
             // The next read begins with this batch.
-            Err(Undecoded::Busy | Undecoded::TooLarge { .. }) if !page.records.is_empty() => break,
+            Err(DecodeError::Busy | DecodeError::TooLarge { .. }) if !page.records.is_empty() => break,
             Err(why) => return Err(why.into_error(tp, page.next_offset)),
         };
         for record in decoded.iter() {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::consumer::testing::{batches, interleaved};
 
-fn answered(batches: bytes::Bytes) -> v1::FetchPartitionResult {
+fn fetch_result(batches: bytes::Bytes) -> v1::FetchPartitionResult {
     v1::FetchPartitionResult { batches, high_watermark: 100, log_start_offset: 3, ..Default::default() }
 }
 
@@ -16,25 +16,25 @@ fn read(from: i64, max_records: usize, result: v1::FetchPartitionResult) -> Resu
 #[test]
 fn a_page_starts_at_the_requested_offset_and_holds_at_most_max_records() {
     let bytes = batches(10, 1, &[3, 2]);
-    assert_eq!(read(10, 500, answered(bytes.clone())).unwrap(), ((10..15).collect(), 15));
-    assert_eq!(read(11, 500, answered(bytes.clone())).unwrap(), ((11..15).collect(), 15));
-    assert_eq!(read(11, 3, answered(bytes.clone())).unwrap(), ((11..14).collect(), 14));
-    assert_eq!(read(10, 3, answered(bytes.clone())).unwrap(), ((10..13).collect(), 13));
-    assert_eq!(read(14, 1, answered(bytes)).unwrap(), (vec![14], 15));
-    assert_eq!(read(15, 1, answered(bytes::Bytes::new())).unwrap(), (vec![], 15));
+    assert_eq!(read(10, 500, fetch_result(bytes.clone())).unwrap(), ((10..15).collect(), 15));
+    assert_eq!(read(11, 500, fetch_result(bytes.clone())).unwrap(), ((11..15).collect(), 15));
+    assert_eq!(read(11, 3, fetch_result(bytes.clone())).unwrap(), ((11..14).collect(), 14));
+    assert_eq!(read(10, 3, fetch_result(bytes.clone())).unwrap(), ((10..13).collect(), 13));
+    assert_eq!(read(14, 1, fetch_result(bytes)).unwrap(), (vec![14], 15));
+    assert_eq!(read(15, 1, fetch_result(bytes::Bytes::new())).unwrap(), (vec![], 15));
 }
 
 #[test]
 fn a_damaged_batch_is_an_error() {
     let mut bytes = batches(10, 1, &[3]).to_vec();
     *bytes.last_mut().unwrap() ^= 1;
-    let error = read(10, 500, answered(bytes.into())).unwrap_err();
+    let error = read(10, 500, fetch_result(bytes.into())).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::Corrupt(_)), "{error:?}");
 }
 
 #[test]
 fn an_out_of_range_error_has_the_bounds_of_the_log() {
-    let mut result = answered(bytes::Bytes::new());
+    let mut result = fetch_result(bytes::Bytes::new());
     result.error = Some(v1::Error { code: ErrorCode::OffsetOutOfRange as i32, ..Default::default() });
     let whole = v1::FetchResponse { partitions: vec![result.clone()], ..Default::default() };
     assert!(whole.error().is_none(), "it is an answer");
@@ -49,8 +49,12 @@ fn an_out_of_range_error_has_the_bounds_of_the_log() {
 #[test]
 fn a_page_passes_markers_and_aborted_records_and_ends_at_the_stable_end() {
     let (batches, aborted) = interleaved();
-    let result =
-        v1::FetchPartitionResult { aborted, stable_end: Some(100), high_watermark: 120, ..answered(batches) };
+    let result = v1::FetchPartitionResult {
+        aborted,
+        stable_end: Some(100),
+        high_watermark: 120,
+        ..fetch_result(batches)
+    };
     assert_eq!(read(0, 500, result.clone()).unwrap(), (vec![1, 2, 6], 10));
     assert_eq!(read(0, 2, result.clone()).unwrap(), (vec![1, 2], 6));
     assert_eq!(read(7, 500, result).unwrap(), (vec![], 10));

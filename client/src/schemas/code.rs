@@ -3,7 +3,7 @@
 
 /// The login of a gateway's caller is refused.
 pub const NOT_LOGGED_IN: u32 = 40101;
-/// The caller lacks a right.
+/// The caller lacks a permission.
 pub const ACCESS_DENIED: u32 = 40301;
 /// The subject does not exist.
 pub const SUBJECT_NOT_FOUND: u32 = 40401;

@@ -19,7 +19,7 @@ pub use types::{
 };
 
 use crate::admin::access::CallerCheck;
-use crate::call::{Answer, CallFuture, Effect};
+use crate::call::{CallFuture, CallResponse, Effect};
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
@@ -31,9 +31,9 @@ use strandline_wire::v1;
 use strandline_wire::v1::RegistryRows;
 use strandline_wire::v1::registry_client::RegistryClient;
 
-macro_rules! registry_answers {
+macro_rules! impl_registry_response {
     ($($name:ident),*) => {
-        $(impl Answer for v1::$name {
+        $(impl CallResponse for v1::$name {
             fn error(&self) -> Option<&v1::Error> {
                 self.error.as_ref()
             }
@@ -44,7 +44,7 @@ macro_rules! registry_answers {
         })*
     };
 }
-registry_answers!(
+impl_registry_response!(
     GetSchemaResponse,
     RegisterSchemaResponse,
     CheckSchemaResponse,
@@ -62,8 +62,8 @@ impl Client {
 
 /// Registers, reads and deletes schemas. Created by [`Client::schemas`]; cheap to clone.
 ///
-/// Any node answers. Calls are retried like those of [`Admin`](crate::Admin), and nothing is cached. A refusal by the
-/// registry has a [registry code](Error::registry_code); each method lists those that are specific to it.
+/// Any node serves the calls. They are retried like those of [`Admin`](crate::Admin), and nothing is cached. A refusal
+/// by the registry has a [registry code](Error::registry_code); each method lists those that are specific to it.
 ///
 /// ```no_run
 /// use strandline_client::schemas::{SchemaContent, SchemaType};
@@ -89,7 +89,7 @@ impl fmt::Debug for Schemas {
 }
 
 impl Schemas {
-    /// Makes all calls with the rights of a gateway's caller. This client needs the right `cluster-action`.
+    /// Makes all calls with the permissions of a gateway's caller. This client needs the permission `cluster-action`.
     ///
     /// The caller's refusals have the codes [`code::NOT_LOGGED_IN`] and [`code::ACCESS_DENIED`]. A refusal of this
     /// client itself has none.
@@ -321,7 +321,7 @@ impl Schemas {
         self.caller.as_deref().cloned()
     }
 
-    async fn call<T: Answer>(
+    async fn call<T: CallResponse>(
         &self,
         what: String,
         effect: Effect,

@@ -9,11 +9,11 @@ use tonic::{Request, Response, Status};
 
 type Reply<T> = std::result::Result<Response<T>, Status>;
 
-/// Number of subjects of a [`Node`], and of those in one answer.
+/// Number of subjects of a [`Node`], and of those in one response.
 const SUBJECTS: u32 = 7;
 const PAGE: u32 = 3;
 
-/// A registry that has only names of subjects, and whose answers to changes are lost.
+/// A registry that has only names of subjects, and whose responses to changes are lost.
 #[derive(Clone, Default)]
 struct Node {
     /// Its release has no registry.
@@ -85,7 +85,7 @@ fn start(nodes: &[Node]) -> (Client, Vec<Task>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn offset_and_limit_hold_for_the_whole_list_whichever_nodes_answer_its_pages() {
+async fn offset_and_limit_hold_for_the_whole_list_whichever_nodes_serve_its_pages() {
     let (client, _servers) =
         start(&[Node { is_old: true, ..Node::default() }, Node::default(), Node::default()]);
     for (offset, limit, expected) in
@@ -118,7 +118,7 @@ async fn a_refusal_has_the_code_of_the_registry_and_a_gateway_names_its_caller()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_is_repeated_after_a_lost_answer_and_a_deletion_is_not() {
+async fn a_registration_is_repeated_after_a_lost_response_and_a_deletion_is_not() {
     let node = Node::default();
     let (client, _servers) = start(std::slice::from_ref(&node));
     let error = client.schemas().delete("s", Some(Version::Latest), false).await.unwrap_err();

@@ -160,7 +160,7 @@ impl SchemaReference {
 pub struct SchemaContent {
     /// The language of the text.
     pub kind: SchemaType,
-    /// The schema. Answers have the canonical text, unless another format was asked for.
+    /// The schema. Responses have the canonical text, unless another format was asked for.
     pub text: String,
     /// The schemas that it uses directly.
     pub references: Vec<SchemaReference>,
@@ -280,7 +280,7 @@ pub struct ReferencedSchema {
 pub struct Registration {
     /// The version that has the schema.
     pub schema: RegisteredSchema,
-    /// `false` if the subject had the version before, which may be from an attempt whose answer was lost.
+    /// `false` if the subject had the version before, which may be from an attempt whose response was lost.
     pub created: bool,
 }
 

@@ -3,7 +3,7 @@
 use crate::connection::{Connector, Io};
 use crate::error::Result;
 use crate::files::Pem;
-use crate::login::Finding;
+use crate::login::ConnectionDiagnosis;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -105,38 +105,38 @@ impl Tls {
     }
 }
 
-/// Opens connections through `connector`, encrypted if there are TLS options. Leaves in `finding` why a
+/// Opens connections through `connector`, encrypted if there are TLS options. Leaves in `diagnosis` why a
 /// connection cannot work.
 pub(crate) async fn open(
     connector: &Connector,
     tls: Option<&TlsClient>,
     address: String,
-    finding: Finding,
+    diagnosis: ConnectionDiagnosis,
 ) -> io::Result<Box<dyn Io>> {
-    if finding.clear() {
+    if diagnosis.clear() {
         // The last connection ended in silence.
-        let io = encrypted(connector, tls, &address, &finding).await?;
+        let io = encrypted(connector, tls, &address, &diagnosis).await?;
         if let Some(why) = probe::ask(io).await {
-            finding.set_other_protocol(why.clone());
+            diagnosis.set_other_protocol(why.clone());
             return Err(io::Error::other(why));
         }
     }
-    let io = encrypted(connector, tls, &address, &finding).await?;
-    Ok(Box::new(watch::Watched::new(io, tls.is_some(), finding)))
+    let io = encrypted(connector, tls, &address, &diagnosis).await?;
+    Ok(Box::new(watch::DiagnosingStream::new(io, tls.is_some(), diagnosis)))
 }
 
 async fn encrypted(
     connector: &Connector,
     tls: Option<&TlsClient>,
     address: &str,
-    finding: &Finding,
+    diagnosis: &ConnectionDiagnosis,
 ) -> io::Result<Box<dyn Io>> {
     let io = connector(address.to_owned()).await?;
     match tls {
         None => Ok(io),
         Some(tls) => tls.connect(address, io).await.inspect_err(|error| {
             if let Some(why) = explain(error) {
-                finding.set(why);
+                diagnosis.set(why);
             }
         }),
     }

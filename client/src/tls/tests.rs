@@ -75,11 +75,11 @@ async fn greet(server: Option<TlsAcceptor>, tls: Option<Tls>) -> Result<String, 
         })
     });
     let tls = tls.map(|tls| TlsClient::new(tls).unwrap());
-    let finding = Finding::default();
-    let found = || finding.get().map(|(_, why)| why).unwrap_or_default();
+    let diagnosis = ConnectionDiagnosis::default();
+    let found = || diagnosis.get().map(|(_, why)| why).unwrap_or_default();
     let limit = Duration::from_secs(5);
     let opened =
-        tokio::time::timeout(limit, open(&connector, tls.as_ref(), "node-1:7070".into(), finding.clone()));
+        tokio::time::timeout(limit, open(&connector, tls.as_ref(), "node-1:7070".into(), diagnosis.clone()));
     let mut stream = opened.await.unwrap().map_err(|_| found())?;
     if tls.is_none() {
         // The first bytes of an HTTP/2 client.
@@ -202,7 +202,8 @@ fn a_key_or_certificate_that_cannot_be_used_is_named_with_its_cause() {
     assert!(TlsClient::new(Tls::new().ca_file(&ca).client_certificate_files(&good, &good_key)).is_ok());
 }
 
-/// Answers every connection as a listener for Kafka clients or for HTTP does: not at all to the first bytes of HTTP/2.
+/// Responds to every connection as a listener for Kafka clients or for HTTP does: not at all to the first bytes of
+/// HTTP/2.
 async fn other_listener(response: &'static [u8]) -> Error {
     let connector: Connector = Arc::new(move |_| {
         Box::pin(async move {

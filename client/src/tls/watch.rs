@@ -3,7 +3,7 @@
 //! an end without any bytes, for [`super::probe`].
 
 use crate::connection::Io;
-use crate::login::Finding;
+use crate::login::ConnectionDiagnosis;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,21 +12,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// First bytes of a TLS alert. HTTP/2 begins with the length of a settings frame, which is shorter.
 const TLS_ALERT: [u8; 2] = [21, 3];
 
-pub(super) struct Watched {
+pub(super) struct DiagnosingStream {
     io: Box<dyn Io>,
     encrypted: bool,
     /// Nothing has arrived yet.
     is_new: bool,
-    finding: Finding,
+    diagnosis: ConnectionDiagnosis,
 }
 
-impl Watched {
-    pub(super) fn new(io: Box<dyn Io>, encrypted: bool, finding: Finding) -> Self {
-        Watched { io, encrypted, is_new: true, finding }
+impl DiagnosingStream {
+    pub(super) fn new(io: Box<dyn Io>, encrypted: bool, diagnosis: ConnectionDiagnosis) -> Self {
+        DiagnosingStream { io, encrypted, is_new: true, diagnosis }
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for DiagnosingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -35,7 +35,7 @@ impl AsyncRead for Watched {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
         if self.is_new && polled.is_ready() && buf.filled().len() == before {
-            self.finding.set_silent();
+            self.diagnosis.set_silent();
         }
         match &polled {
             Poll::Ready(Ok(())) if self.is_new => {
@@ -43,7 +43,7 @@ impl AsyncRead for Watched {
                 if !self.encrypted && buf.filled()[before..].starts_with(&TLS_ALERT) {
                     let why = "the listener requires TLS; give the certificate of the cluster's CA (ca_file, \
                                STRANDLINE_CA_FILE, --ca-file)";
-                    self.finding.set(why.to_owned());
+                    self.diagnosis.set(why.to_owned());
                     // A failed read returns nothing.
                     buf.set_filled(before);
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
@@ -51,7 +51,7 @@ impl AsyncRead for Watched {
             }
             Poll::Ready(Err(error)) => {
                 if let Some(why) = super::explain(error) {
-                    self.finding.set(why);
+                    self.diagnosis.set(why);
                 }
             }
             _ => {}
@@ -60,7 +60,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for DiagnosingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, buf)
     }

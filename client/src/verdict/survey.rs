@@ -26,7 +26,7 @@ pub(crate) struct Survey {
     pub nodes: Vec<NodeStatus>,
     pub shortfalls: Vec<Shortfall>,
     /// The responses of the advertised addresses.
-    pub addresses: listeners::Answers,
+    pub addresses: listeners::ListenerResponses,
     pub topics: Vec<TopicDescription>,
     pub replication: BTreeMap<String, TopicReplication>,
     /// The parts that are empty because their question has failed.
@@ -95,7 +95,7 @@ pub(crate) fn survey(admin: &Admin, status: ClusterStatus, limit: Option<Duratio
             status,
             nodes: Vec::new(),
             shortfalls: Vec::new(),
-            addresses: listeners::Answers::new(),
+            addresses: listeners::ListenerResponses::new(),
             topics: Vec::new(),
             replication: BTreeMap::new(),
             failures: Vec::new(),

@@ -3,7 +3,7 @@ use crate::admin::damage::DamagedRange;
 use crate::admin::nodes::{CertificateReport, DiskHealth, ListenerReport, NodeReport};
 use crate::admin::replicas::TopicReplication;
 use crate::doctor::FINDING_KINDS;
-use crate::doctor::listeners::Answer;
+use crate::doctor::listeners::ListenerResponse;
 use crate::error::{Error, Reason};
 use crate::mock::fixtures::{self, topic};
 use strandline_wire::health::{RELEASE_WITHOUT_REPORT, REPORT_LIST_MAX};
@@ -355,7 +355,7 @@ fn the_node_to_which_a_shared_address_leads_is_not_blamed() {
         for id in ALL {
             advertise(survey, id, id.min(2));
             let found = Introduction::Listener { node: id.min(2), name: "KAFKA".to_owned() };
-            survey.addresses.insert((id, "KAFKA".to_owned()), Answer::Node(found));
+            survey.addresses.insert((id, "KAFKA".to_owned()), ListenerResponse::Node(found));
         }
     });
     assert_eq!(verdict.reasons(), ["advertised address wrong on node 3"]);

@@ -1,5 +1,5 @@
-//! The question "which listener is this?", which every client listener of a node answers without TLS and without a
-//! login. Question and answer are heads of HTTP/1.1 messages, so that they also pass an HTTP proxy.
+//! The question "which listener is this?", which every client listener of a node responds to without TLS and without a
+//! login. Request and response are heads of HTTP/1.1 messages, so that they also pass an HTTP proxy.
 //!
 //! ```text
 //! WHO / HTTP/1.1                      HTTP/1.1 200 OK
@@ -12,7 +12,7 @@ use crate::CLUSTER_HEADER;
 /// First byte of the question. No request of TLS, HTTP or HTTP/2 begins with it, and as the size of a Kafka request it
 /// would be above 1 GiB.
 pub const FIRST_BYTE: u8 = b'W';
-/// Longest question or answer, in bytes.
+/// Longest request or response, in bytes.
 pub const MAX_BYTES: usize = 2048;
 
 const METHOD: &str = "WHO ";
@@ -72,7 +72,7 @@ pub fn asked_cluster(question: &[u8]) -> Option<&str> {
     header(question.strip_prefix(METHOD.as_bytes())?, CLUSTER_HEADER)
 }
 
-/// Whether a question or a response has arrived whole.
+/// Whether a request or a response has arrived whole.
 pub fn is_complete(bytes: &[u8]) -> bool {
     bytes.windows(4).any(|end| end == b"\r\n\r\n")
 }

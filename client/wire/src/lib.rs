@@ -19,7 +19,7 @@ pub mod scram;
 pub mod shell;
 
 /// Header with the id of the cluster that a call is meant for. A node of another cluster refuses the call, and returns
-/// its own cluster's id in the same header. So does any node that answers a call without this header.
+/// its own cluster's id in the same header. So does any node that responds to a call without this header.
 pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 
 /// Header with the id of the node that a call is meant for. Any other node returns its own id in the same header, and the

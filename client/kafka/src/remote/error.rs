@@ -22,7 +22,7 @@ pub enum RemoteError {
     /// The broker has none of the wanted versions of the named request, which was not sent.
     #[error("the other cluster does not support {0} in a usable version")]
     Unsupported(String),
-    /// The broker answered with an error code.
+    /// The broker responded with an error code.
     #[error("the other cluster responded with {0} (code {code})", code = .0.code())]
     Code(ResponseError),
 }
@@ -45,7 +45,7 @@ impl RemoteError {
         }
     }
 
-    /// Whether the user of the login lacks a right.
+    /// Whether the user of the login lacks a permission.
     pub fn is_denied(&self) -> bool {
         use ResponseError::*;
         matches!(

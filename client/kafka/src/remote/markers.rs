@@ -53,12 +53,10 @@ impl Session {
             let code = |topic: &str, partition| {
                 codes.get(&(Bytes::copy_from_slice(topic.as_bytes()), partition)).copied()
             };
-            let unanswered = ResponseError::RequestTimedOut.code();
+            let timed_out = ResponseError::RequestTimedOut.code();
             Ok(wanted
                 .iter()
-                .map(|(topic, partition, _)| {
-                    RemoteError::check(code(topic, *partition).unwrap_or(unanswered))
-                })
+                .map(|(topic, partition, _)| RemoteError::check(code(topic, *partition).unwrap_or(timed_out)))
                 .collect())
         })
     }
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_of_kafka_2_0_is_read_and_a_cut_one_refused() {
+    fn a_response_of_kafka_2_0_is_read_and_a_cut_one_refused() {
         let response = b"\0\0\0\x01\x40\0\0\0\0\0\0\x05\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x03\0\x34";
         assert_eq!(decode_v0(Bytes::from_static(response)), Some(vec![(Bytes::from_static(b"t"), 3, 52)]));
         for length in 0..response.len() {

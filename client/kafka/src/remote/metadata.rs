@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 /// Before version 4, asking for a topic may create it.
 pub(super) const VERSIONS: RangeInclusive<i16> = 4..=12;
-/// Shortest interval between two questions for the leaders of a topic.
+/// Shortest interval between two requests for the leaders of a topic.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum brokers of a cluster.
 const BROKERS_MAX: usize = 1024;
@@ -137,7 +137,7 @@ impl Remote {
                 self.forget(Target::Any);
                 return Err(RemoteError::no_broker());
             }
-            self.known.lock().learn(&metadata);
+            self.cache.lock().learn(&metadata);
             Ok(metadata)
         })
     }
@@ -162,12 +162,12 @@ impl Remote {
     /// # Errors
     /// [`RemoteError::Code`] if the partition is unknown or has no leader.
     pub async fn leader(&self, topic: &str, partition: i32) -> Result<i32, RemoteError> {
-        let cached = self.known.lock().leader(topic, partition);
+        let cached = self.cache.lock().leader(topic, partition);
         if let Some(Ok(leader)) = cached {
             return Ok(leader);
         }
         self.refresh(&[(topic, partition)]).await?;
-        let found = self.known.lock().leader(topic, partition);
+        let found = self.cache.lock().leader(topic, partition);
         found.unwrap_or(Err(ResponseError::LeaderNotAvailable)).map_err(RemoteError::Code)
     }
 
@@ -175,14 +175,14 @@ impl Remote {
     pub(super) async fn refresh(&self, partitions: &[(&str, i32)]) -> Result<(), RemoteError> {
         let queued = Instant::now();
         // Topics that another caller has asked for meanwhile are not asked for again.
-        let missing = || self.known.lock().missing(partitions, queued);
+        let missing = || self.cache.lock().missing(partitions, queued);
         let Some(last) = missing().into_values().max() else { return Ok(()) };
         if let Some(last) = last.filter(|last| last.elapsed() < REFRESH_INTERVAL) {
             tokio::time::sleep_until(last + REFRESH_INTERVAL).await;
         }
         let _turn = self.refreshing.lock().await;
         // Callers that waited for a failing request share its error, instead of each waiting for its own.
-        let failure = self.known.lock().refresh_failure.clone();
+        let failure = self.cache.lock().refresh_failure.clone();
         if let Some((_, error)) = failure.filter(|(at, _)| *at > queued) {
             return Err(error);
         }
@@ -191,14 +191,14 @@ impl Remote {
             return Ok(());
         }
         let refreshed = self.metadata(Some(&topics)).await.map(drop);
-        self.known.lock().refresh_failure = refreshed.clone().err().map(|error| (Instant::now(), error));
+        self.cache.lock().refresh_failure = refreshed.clone().err().map(|error| (Instant::now(), error));
         refreshed
     }
 }
 
 /// The cache of addresses, leaders and coordinators.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct MetadataCache {
     brokers: BTreeMap<i32, String>,
     /// Brokers whose address failed and may have changed.
     doubtful: BTreeSet<i32>,
@@ -215,7 +215,7 @@ struct Leaders {
     asked: Instant,
 }
 
-impl Known {
+impl MetadataCache {
     fn learn(&mut self, metadata: &Metadata) {
         self.brokers.clone_from(&metadata.brokers);
         self.doubtful.clear();

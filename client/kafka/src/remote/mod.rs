@@ -16,16 +16,16 @@ mod tests;
 pub use error::RemoteError;
 pub use markers::Markers;
 pub use metadata::{Metadata, Partition, Topic};
-pub use records::{EARLIEST, Isolation, LATEST, Listed};
+pub use records::{EARLIEST, Isolation, LATEST, ListedOffset};
 pub use session::{Credentials, Dial, Session, Stream};
 
 use crate::requests::text;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest};
 use kafka_protocol::protocol::Request;
-use metadata::{Known, address_of};
+use metadata::{MetadataCache, address_of};
 use parking_lot::Mutex;
-use pool::{Lane, Pool};
+use pool::{ConnectionKind, Pool};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub enum Target<'a> {
 pub struct Remote {
     bootstrap: Vec<String>,
     pool: Pool,
-    known: Mutex<Known>,
+    cache: Mutex<MetadataCache>,
     /// Held while metadata is fetched for a missing leader, so that callers share one request.
     refreshing: tokio::sync::Mutex<()>,
 }
@@ -71,7 +71,7 @@ impl Remote {
     /// Creates a client of the cluster that has brokers at the `bootstrap` addresses (`host:port`).
     pub fn new(bootstrap: Vec<String>, client_id: &str, dial: Arc<dyn Dial>) -> Remote {
         let pool = Pool::new(client_id, dial);
-        Remote { bootstrap, pool, known: Mutex::default(), refreshing: tokio::sync::Mutex::default() }
+        Remote { bootstrap, pool, cache: Mutex::default(), refreshing: tokio::sync::Mutex::default() }
     }
 
     /// Sends a request in the highest of `versions` that the broker supports. Error codes in the response are
@@ -85,7 +85,7 @@ impl Remote {
         versions: RangeInclusive<i16>,
         request: &Q,
     ) -> Result<Q::Response, RemoteError> {
-        let session = self.shared(target, Lane::of(Q::KEY)).await?;
+        let session = self.shared(target, ConnectionKind::of(Q::KEY)).await?;
         let response = session.call(session.version::<Q>(versions)?, request, CALL_TIMEOUT).await;
         response.inspect_err(|_| self.forget(target))
     }
@@ -100,7 +100,7 @@ impl Remote {
         versions: RangeInclusive<i16>,
         request: impl FnOnce(i16) -> Q,
     ) -> Result<(i16, Q::Response), RemoteError> {
-        let session = self.shared(target, Lane::of(Q::KEY)).await?;
+        let session = self.shared(target, ConnectionKind::of(Q::KEY)).await?;
         let version = session.version::<Q>(versions)?;
         let response = session.call(version, &request(version), CALL_TIMEOUT).await;
         Ok((version, response.inspect_err(|_| self.forget(target))?))
@@ -115,7 +115,7 @@ impl Remote {
         target: Target<'_>,
         versions: RangeInclusive<i16>,
     ) -> Result<i16, RemoteError> {
-        self.shared(target, Lane::Control).await?.version::<Q>(versions)
+        self.shared(target, ConnectionKind::Control).await?.version::<Q>(versions)
     }
 
     /// Opens a connection to a broker for the caller alone: for fetches that wait, or for pipelined writes.
@@ -141,7 +141,7 @@ impl Remote {
             Target::Group(group) => self.coordinator(GROUP_KEY, group).await,
             Target::Transaction(id) => self.coordinator(TRANSACTION_KEY, id).await,
             Target::Any | Target::Controller => {
-                let cached = self.known.lock().controller;
+                let cached = self.cache.lock().controller;
                 match cached {
                     Some(id) => Ok(id),
                     None => {
@@ -156,13 +156,13 @@ impl Remote {
 
     /// Forgets which broker a target means, so that the next call asks the cluster again.
     pub fn forget(&self, target: Target<'_>) {
-        self.known.lock().forget(target);
+        self.cache.lock().forget(target);
     }
 
     #[inline(never)]
     fn coordinator<'a>(&'a self, kind: i8, key: &'a str) -> BoxFuture<'a, Result<i32, RemoteError>> {
         Box::pin(async move {
-            if let Some(id) = self.known.lock().coordinator(kind, key) {
+            if let Some(id) = self.cache.lock().coordinator(kind, key) {
                 return Ok(id);
             }
             let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text(key));
@@ -170,7 +170,7 @@ impl Remote {
             RemoteError::check(found.error_code).inspect_err(|_| self.forget(Target::Any))?;
             let id = found.node_id.0;
             let address = address_of(&found.host, found.port).ok_or_else(RemoteError::no_broker)?;
-            self.known.lock().set_coordinator(kind, key, id, address);
+            self.cache.lock().set_coordinator(kind, key, id, address);
             Ok(id)
         })
     }
@@ -181,7 +181,7 @@ impl Remote {
         versions: RangeInclusive<i16>,
         request: &Q,
     ) -> Result<Q::Response, RemoteError> {
-        let session = self.any(Lane::Control).await?;
+        let session = self.any(ConnectionKind::Control).await?;
         let response = session.call(session.version::<Q>(versions)?, request, CALL_TIMEOUT).await;
         response.inspect_err(|_| self.forget(Target::Any))
     }
@@ -190,15 +190,15 @@ impl Remote {
     fn shared<'a>(
         &'a self,
         target: Target<'a>,
-        lane: Lane,
+        connection_kind: ConnectionKind,
     ) -> BoxFuture<'a, Result<Arc<Session>, RemoteError>> {
         Box::pin(async move {
             if target == Target::Any {
-                return self.any(lane).await;
+                return self.any(connection_kind).await;
             }
             let session = async {
                 let broker = self.resolve(target).await?;
-                let session = self.pool.shared(&self.address(broker).await?, lane).await;
+                let session = self.pool.shared(&self.address(broker).await?, connection_kind).await;
                 session.inspect_err(|_| self.forget(Target::Broker(broker)))
             };
             session.await.inspect_err(|_| self.forget(target))
@@ -206,20 +206,20 @@ impl Remote {
     }
 
     /// Returns a connection to the broker that was asked last, or else to the next one that can be reached.
-    async fn any(&self, lane: Lane) -> Result<Arc<Session>, RemoteError> {
-        let (addresses, first) = self.known.lock().candidates(&self.bootstrap);
+    async fn any(&self, connection_kind: ConnectionKind) -> Result<Arc<Session>, RemoteError> {
+        let (addresses, first) = self.cache.lock().candidates(&self.bootstrap);
         let mut failure: Option<RemoteError> = None;
         for turn in (first..first + addresses.len()).take(ATTEMPTS_MAX) {
             let address = &addresses[turn % addresses.len()];
-            if let Some(session) = self.pool.open_now(address, lane) {
-                self.known.lock().turn = turn;
+            if let Some(session) = self.pool.open_now(address, connection_kind) {
+                self.cache.lock().turn = turn;
                 return Ok(session);
             }
             // Moved on beforehand: a caller that gives up on a silent address must not return to it.
-            self.known.lock().turn = turn + 1;
-            match Box::pin(self.pool.shared(address, lane)).await {
+            self.cache.lock().turn = turn + 1;
+            match Box::pin(self.pool.shared(address, connection_kind)).await {
                 Ok(session) => {
-                    self.known.lock().turn = turn;
+                    self.cache.lock().turn = turn;
                     return Ok(session);
                 }
                 // A refusal says more than a broker that is down.
@@ -231,7 +231,7 @@ impl Remote {
     }
 
     async fn address(&self, broker: i32) -> Result<String, RemoteError> {
-        if let Some(address) = self.known.lock().address(broker) {
+        if let Some(address) = self.cache.lock().address(broker) {
             return Ok(address);
         }
         let metadata = self.metadata(Some(&[])).await?;

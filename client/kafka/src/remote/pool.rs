@@ -20,20 +20,20 @@ const BACKOFF_REFUSED: Duration = Duration::from_secs(5);
 /// Maximum addresses with connections or failures.
 const ADDRESSES_MAX: usize = 2048;
 
-/// A broker answers the requests of a connection in order and pauses it for quotas, so records travel apart from
-/// the small requests.
+/// The purpose of a connection. A broker responds to the requests of a connection in order and pauses it for quotas, so
+/// records and small requests use separate connections.
 #[derive(Clone, Copy)]
-pub(super) enum Lane {
+pub(super) enum ConnectionKind {
     Control,
     Records,
 }
 
-impl Lane {
-    pub(super) fn of(key: i16) -> Lane {
+impl ConnectionKind {
+    pub(super) fn of(key: i16) -> ConnectionKind {
         if key == ApiKey::Fetch as i16 || key == ApiKey::Produce as i16 {
-            Lane::Records
+            ConnectionKind::Records
         } else {
-            Lane::Control
+            ConnectionKind::Control
         }
     }
 }
@@ -46,7 +46,7 @@ pub(super) struct Pool {
 
 #[derive(Default)]
 struct Slot {
-    /// By [`Lane`]. Locked while the connection is opened.
+    /// By [`ConnectionKind`]. Locked while the connection is opened.
     sessions: [tokio::sync::Mutex<Option<Arc<Session>>>; 2],
     failure: Mutex<Option<Failure>>,
 }
@@ -71,17 +71,21 @@ impl Pool {
     }
 
     /// Returns the shared connection if it is open.
-    pub(super) fn open_now(&self, address: &str, lane: Lane) -> Option<Arc<Session>> {
+    pub(super) fn open_now(&self, address: &str, connection_kind: ConnectionKind) -> Option<Arc<Session>> {
         let slot = self.slots.lock().get(address)?.clone();
-        let session = slot.sessions[lane as usize].try_lock().ok()?;
+        let session = slot.sessions[connection_kind as usize].try_lock().ok()?;
         session.clone().filter(|session| !session.is_dead())
     }
 
     /// Returns the shared connection, and opens it if necessary.
-    pub(super) async fn shared(&self, address: &str, lane: Lane) -> Result<Arc<Session>, RemoteError> {
+    pub(super) async fn shared(
+        &self,
+        address: &str,
+        connection_kind: ConnectionKind,
+    ) -> Result<Arc<Session>, RemoteError> {
         let slot = self.slot(address);
         let opened = async {
-            let mut session = slot.sessions[lane as usize].lock().await;
+            let mut session = slot.sessions[connection_kind as usize].lock().await;
             if let Some(open) = session.take_if(|session| !session.is_dead()) {
                 return Ok(session.insert(open).clone());
             }

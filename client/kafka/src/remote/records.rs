@@ -24,14 +24,14 @@ pub enum Isolation {
 
 /// An offset from [`Remote::list_offsets`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedOffset {
     /// -1 if no record is as late as the timestamp. Never negative for [`LATEST`] and [`EARLIEST`].
     pub offset: i64,
     /// Timestamp of the record that was found, or -1.
     pub timestamp: i64,
 }
 
-type Found<'a> = BTreeMap<(&'a str, i32), Result<Listed, RemoteError>>;
+type OffsetsByPartition<'a> = BTreeMap<(&'a str, i32), Result<ListedOffset, RemoteError>>;
 
 impl Remote {
     /// Returns for each partition, in the given order, the first offset whose timestamp is at least `timestamp`, or
@@ -42,13 +42,13 @@ impl Remote {
         partitions: &'a [(&'a str, i32)],
         timestamp: i64,
         isolation: Isolation,
-    ) -> BoxFuture<'a, Vec<Result<Listed, RemoteError>>> {
+    ) -> BoxFuture<'a, Vec<Result<ListedOffset, RemoteError>>> {
         Box::pin(async move {
             let refreshed = self.refresh(partitions).await;
-            let mut found = Found::new();
+            let mut found = OffsetsByPartition::new();
             let mut by_leader = BTreeMap::<i32, BTreeSet<(&str, i32)>>::new();
             for &(topic, index) in partitions {
-                let leader = self.known.lock().leader(topic, index);
+                let leader = self.cache.lock().leader(topic, index);
                 match (leader, &refreshed) {
                     (Some(Ok(leader)), _) => {
                         by_leader.entry(leader).or_default().insert((topic, index));
@@ -74,7 +74,7 @@ impl Remote {
         partitions: &BTreeSet<(&'a str, i32)>,
         timestamp: i64,
         isolation: Isolation,
-    ) -> Found<'a> {
+    ) -> OffsetsByPartition<'a> {
         let mut topics: Vec<ListOffsetsTopic> = Vec::new();
         for &(topic, index) in partitions {
             let asked = ListOffsetsPartition::default().with_partition_index(index).with_timestamp(timestamp);
@@ -95,14 +95,14 @@ impl Remote {
             responses
                 .extend(topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one)));
         }
-        let mut found = Found::new();
+        let mut found = OffsetsByPartition::new();
         for &(topic, index) in partitions {
             let unavailable = RemoteError::Code(ResponseError::OffsetNotAvailable);
             let listed = match responses.get(&(topic, index)) {
                 None => Err(response.as_ref().err().cloned().unwrap_or(unavailable)),
                 Some(one) if one.error_code == 0 && one.offset < 0 && timestamp < 0 => Err(unavailable),
                 Some(one) => RemoteError::check(one.error_code)
-                    .map(|()| Listed { offset: one.offset.max(-1), timestamp: one.timestamp }),
+                    .map(|()| ListedOffset { offset: one.offset.max(-1), timestamp: one.timestamp }),
             };
             if listed.as_ref().is_err_and(RemoteError::is_transient) {
                 self.forget(Target::Leader(topic, index));
@@ -133,7 +133,7 @@ impl Remote {
         // Version 5 added the log start offset; version 13 needs topic ids.
         let response = self.call(target, 5..=12, &request).await?;
         RemoteError::check(response.error_code)?;
-        let mut responses = response.responses.into_iter().filter(|answer| answer.topic.as_str() == topic);
+        let mut responses = response.responses.into_iter().filter(|fetched| fetched.topic.as_str() == topic);
         let data =
             responses.next().and_then(|t| t.partitions.into_iter().find(|p| p.partition_index == partition));
         // A throttled response has no partitions.

@@ -64,7 +64,7 @@ impl Dial for Mock {
             let (client, mut broker) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 while let Some(request) = frame::read(&mut broker).await {
-                    let Some(response) = mock.answer(id, request) else { break };
+                    let Some(response) = mock.respond(id, request) else { break };
                     let _ = broker.write_all(&response).await;
                 }
             });
@@ -83,7 +83,7 @@ impl Dial for Mock {
 }
 
 impl Mock {
-    fn answer(&self, id: i32, mut request: Bytes) -> Option<Vec<u8>> {
+    fn respond(&self, id: i32, mut request: Bytes) -> Option<Vec<u8>> {
         fn framed<R: Encodable + HeaderVersion>(header: &RequestHeader, response: R) -> Vec<u8> {
             crate::tests::framed(header.correlation_id, header.request_api_version, response)
         }

@@ -21,7 +21,7 @@ pub(super) fn problems(reader: &Model, writer: &Model) -> Vec<String> {
         budget: Budget(MAX_STEPS),
         problems: Vec::new(),
     };
-    comparison.types(reader.root, writer.root, Place::Root);
+    comparison.types(reader.root, writer.root, Location::Root);
     while let Some((reader, writer)) = comparison.pending.pop_front() {
         comparison.fields(reader, writer);
     }
@@ -34,7 +34,7 @@ pub(super) fn problems(reader: &Model, writer: &Model) -> Vec<String> {
 }
 
 #[derive(Clone, Copy)]
-enum Place<'a> {
+enum Location<'a> {
     Root,
     Field { record: &'a str, field: &'a str },
 }
@@ -51,7 +51,7 @@ struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    fn types(&mut self, reader_id: TypeId, writer_id: TypeId, place: Place<'_>) {
+    fn types(&mut self, reader_id: TypeId, writer_id: TypeId, location: Location<'_>) {
         let reader: &'a Type = &self.reader.types[reader_id];
         let writer: &'a Type = &self.writer.types[writer_id];
         if !self.budget.spend(1) {
@@ -60,38 +60,38 @@ impl<'a> Comparison<'a> {
         match (&reader.kind, &writer.kind) {
             (_, Kind::Union(union)) => {
                 for &branch in &union.branches {
-                    self.types(reader_id, branch, place);
+                    self.types(reader_id, branch, location);
                 }
             }
             (Kind::Union(union), _) => match self.branch_for(union, writer) {
-                Some(branch) => self.types(branch, writer_id, place),
-                None => self.mismatch(reader_id, writer_id, place, "add the writer's type to the union"),
+                Some(branch) => self.types(branch, writer_id, location),
+                None => self.mismatch(reader_id, writer_id, location, "add the writer's type to the union"),
             },
             (Kind::Primitive(reader), Kind::Primitive(writer)) if promotes(*writer, *reader) => {}
             (Kind::Array(reader), Kind::Array(writer)) | (Kind::Map(reader), Kind::Map(writer)) => {
-                self.types(*reader, *writer, place);
+                self.types(*reader, *writer, location);
             }
             _ => match (reader.named(), writer.named()) {
                 (Some(reader_name), Some(writer_name)) if same_kind(reader, writer) => {
-                    if !self.answers_to(reader_name, writer_name) {
+                    if !self.matches_name(reader_name, writer_name) {
                         let advice = format!("keep the name, or add the alias '{}'", writer_name.name.full());
-                        self.mismatch(reader_id, writer_id, place, &advice);
+                        self.mismatch(reader_id, writer_id, location, &advice);
                     }
                     if self.seen.insert((reader_id, writer_id)) {
-                        self.contents(reader, writer, place);
+                        self.contents(reader, writer, location);
                     }
                 }
-                _ => self.mismatch(reader_id, writer_id, place, "keep the type, or use a union of both"),
+                _ => self.mismatch(reader_id, writer_id, location, "keep the type, or use a union of both"),
             },
         }
     }
 
-    fn contents(&mut self, reader: &'a Type, writer: &'a Type, place: Place<'_>) {
+    fn contents(&mut self, reader: &'a Type, writer: &'a Type, location: Location<'_>) {
         match (&reader.kind, &writer.kind) {
             (Kind::Record(reader), Kind::Record(writer)) => self.pending.push_back((reader, writer)),
-            (Kind::Enum(reader), Kind::Enum(writer)) => self.symbols(reader, writer, place),
+            (Kind::Enum(reader), Kind::Enum(writer)) => self.symbols(reader, writer, location),
             (Kind::Fixed(reader), Kind::Fixed(writer)) if reader.size != writer.size => self.report(
-                place,
+                location,
                 &format!(
                     "the fixed type '{}' has {} bytes for the reader and {} for the writer; keep the size",
                     reader.named.name.full(),
@@ -108,27 +108,28 @@ impl<'a> Comparison<'a> {
             if !self.budget.spend(1 + field.aliases.len()) {
                 return;
             }
-            let place = Place::Field { record: reader.named.name.full(), field: &field.name };
+            let location = Location::Field { record: reader.named.name.full(), field: &field.name };
             let aliases = field.aliases.iter().filter(|alias| **alias != field.name);
             let sources: Vec<_> =
                 [&field.name].into_iter().chain(aliases).filter_map(|name| writer.field(name)).collect();
             match sources[..] {
-                [source] => self.types(field.type_id, source.type_id, place),
+                [source] => self.types(field.type_id, source.type_id, location),
                 [] if field.default.is_some() => {}
                 [] => self.report(
-                    place,
+                    location,
                     "the reader has no default for it and the writer does not have it; give the field a default, or \
                      an alias if it was renamed",
                 ),
                 _ => {
                     let names = list(sources.iter().map(|source| source.name.as_str()));
-                    self.report(place, &format!("it matches several fields of the writer ({names}); remove an alias"));
+                    let cause = format!("it matches several fields of the writer ({names}); remove an alias");
+                    self.report(location, &cause);
                 }
             }
         }
     }
 
-    fn symbols(&mut self, reader: &Enum, writer: &Enum, place: Place<'_>) {
+    fn symbols(&mut self, reader: &Enum, writer: &Enum, location: Location<'_>) {
         if reader.default.is_some() || !self.budget.spend(writer.symbols.len()) {
             return;
         }
@@ -139,7 +140,7 @@ impl<'a> Comparison<'a> {
             let cause = format!(
                 "the reader's enum '{name}' lacks the writer's symbols {missing}; keep them, or give the enum a default"
             );
-            self.report(place, &cause);
+            self.report(location, &cause);
         }
     }
 
@@ -155,7 +156,7 @@ impl<'a> Comparison<'a> {
             let reader = &model[branch];
             let matches = match (&reader.kind, &writer.kind, reader.named().zip(writer.named())) {
                 (Kind::Primitive(reader), Kind::Primitive(writer), _) => promotes(*writer, *reader),
-                (_, _, Some(names)) => same_kind(reader, writer) && self.answers_to(names.0, names.1),
+                (_, _, Some(names)) => same_kind(reader, writer) && self.matches_name(names.0, names.1),
                 _ => false,
             };
             if matches || !self.budget.spend(1) {
@@ -165,7 +166,7 @@ impl<'a> Comparison<'a> {
         None
     }
 
-    fn answers_to(&mut self, reader: &Named, writer: &Named) -> bool {
+    fn matches_name(&mut self, reader: &Named, writer: &Named) -> bool {
         if reader.name.simple() == writer.name.simple() {
             return true;
         }
@@ -173,20 +174,20 @@ impl<'a> Comparison<'a> {
         reader.aliases.contains(&writer.name)
     }
 
-    fn mismatch(&mut self, reader: TypeId, writer: TypeId, place: Place<'_>, advice: &str) {
+    fn mismatch(&mut self, reader: TypeId, writer: TypeId, location: Location<'_>, advice: &str) {
         let reader = self.reader.describe(reader);
         let writer = self.writer.describe(writer);
-        self.report(place, &format!("the reader's {reader} cannot read the writer's {writer}; {advice}"));
+        self.report(location, &format!("the reader's {reader} cannot read the writer's {writer}; {advice}"));
     }
 
-    fn report(&mut self, place: Place<'_>, cause: &str) {
+    fn report(&mut self, location: Location<'_>, cause: &str) {
         if self.problems.len() == MAX_PROBLEMS {
             self.budget = Budget(0);
             return;
         }
-        self.problems.push(match place {
-            Place::Root => cause.to_owned(),
-            Place::Field { record, field } => format!("field '{field}' of '{record}': {cause}"),
+        self.problems.push(match location {
+            Location::Root => cause.to_owned(),
+            Location::Field { record, field } => format!("field '{field}' of '{record}': {cause}"),
         });
     }
 }

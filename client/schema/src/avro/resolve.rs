@@ -165,7 +165,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whether the reader's type answers for the writer's, by promotion, name or alias. Neither is a union.
+/// Whether the reader's type matches the writer's, by promotion, name or alias. Neither is a union.
 fn reads(reader: &Type, writer: &Type) -> bool {
     match (&reader.kind, &writer.kind, reader.named().zip(writer.named())) {
         (Kind::Primitive(reader), Kind::Primitive(writer), _) => promotes(*writer, *reader),

@@ -128,7 +128,7 @@ pub(super) struct ObjectShape {
     pub properties: BTreeMap<String, NodeId>,
     /// Indexes into [`Graph::patterns`], with their schemas.
     pub pattern_properties: Vec<(usize, NodeId)>,
-    pub additional: Rest,
+    pub additional: Additional,
     pub unevaluated: Option<NodeId>,
     pub required: BTreeSet<String>,
     pub dependent_required: BTreeMap<String, BTreeSet<String>>,
@@ -143,7 +143,7 @@ pub(super) struct ArrayShape {
     pub items: Option<NodeId>,
     /// The schemas of the first items.
     pub tuple: Vec<NodeId>,
-    pub additional: Rest,
+    pub additional: Additional,
     pub unevaluated: Option<NodeId>,
     pub count: Range,
     pub contains: Range,
@@ -152,7 +152,7 @@ pub(super) struct ArrayShape {
 
 /// The rule for properties or items without their own schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rest {
+pub(super) enum Additional {
     Allowed,
     Forbidden,
     Schema(NodeId),

@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 use super::cost::Checks;
 use super::documents::{Documents, describe};
 use super::graph::{
-    ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape, ROOT, Range,
-    Rest, Shape, Step, StringShape,
+    Additional, ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape,
+    ROOT, Range, Shape, Step, StringShape,
 };
 use super::shorten;
 
@@ -240,11 +240,11 @@ impl<'a> Loader<'a> {
         value.map(|value| self.child(value, step, scope)).transpose()
     }
 
-    fn rest(&mut self, value: Option<&'a Value>, step: Step, scope: &Scope) -> Result<Rest, String> {
+    fn rest(&mut self, value: Option<&'a Value>, step: Step, scope: &Scope) -> Result<Additional, String> {
         Ok(match value {
-            None | Some(Value::Bool(true)) => Rest::Allowed,
-            Some(Value::Bool(false)) => Rest::Forbidden,
-            Some(schema) => Rest::Schema(self.child(schema, step, scope)?),
+            None | Some(Value::Bool(true)) => Additional::Allowed,
+            Some(Value::Bool(false)) => Additional::Forbidden,
+            Some(schema) => Additional::Schema(self.child(schema, step, scope)?),
         })
     }
 

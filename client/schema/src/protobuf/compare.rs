@@ -138,7 +138,7 @@ impl Comparison {
                 for field in removed {
                     let text = format!(
                         "the reader lacks {}, which is in the writer's oneof {}",
-                        place(&field),
+                        location(&field),
                         oneof.name()
                     );
                     self.report("ONEOF_FIELD_REMOVED", text);
@@ -151,7 +151,7 @@ impl Comparison {
                 None if is_required(&old) => {
                     self.report(
                         "REQUIRED_FIELD_REMOVED",
-                        format!("the reader lacks the required {}", place(&old)),
+                        format!("the reader lacks the required {}", location(&old)),
                     );
                 }
                 None => {}
@@ -159,8 +159,10 @@ impl Comparison {
         }
         for new in reader.fields().filter(is_required) {
             if !writer.get_field(new.number()).is_some_and(|old| is_required(&old)) {
-                let text =
-                    format!("the reader requires {}, and the writer does not; make it optional", place(&new));
+                let text = format!(
+                    "the reader requires {}, and the writer does not; make it optional",
+                    location(&new)
+                );
                 self.report("REQUIRED_FIELD_ADDED", text);
             }
         }
@@ -213,7 +215,7 @@ impl Comparison {
         let old = type_of(writer);
         let text = format!(
             "{} is {new} for the reader and {old} for the writer; use a new field number",
-            place(reader)
+            location(reader)
         );
         self.report(code, text);
     }
@@ -228,7 +230,7 @@ fn local_name(message: &MessageDescriptor) -> &str {
     message.full_name()[message.package_name().len()..].trim_start_matches('.')
 }
 
-fn place(field: &FieldDescriptor) -> String {
+fn location(field: &FieldDescriptor) -> String {
     format!("field {} ({})", field.number(), super::clashes::written(field.full_name()))
 }
 

@@ -80,8 +80,8 @@ pub(super) fn record(
     let options = Options { max_depth: 2 * MAX_DEPTH + 1, unique_members: true, ..Options::default() };
     let json = Json::parse_with(json, options).map_err(|error| format!("the value is not JSON: {error}"))?;
     let bytes = message(rules, descriptor, &json, 1).map_err(|mut refusal| {
-        refusal.place.reverse();
-        format!("at ${}: {}", refusal.place.concat(), refusal.cause)
+        refusal.location.reverse();
+        format!("at ${}: {}", refusal.location.concat(), refusal.cause)
     })?;
     out.extend(bytes);
     Ok(())
@@ -89,19 +89,19 @@ pub(super) fn record(
 
 struct Refusal {
     /// The way to the value, innermost step first.
-    place: Vec<String>,
+    location: Vec<String>,
     cause: String,
 }
 
 impl From<String> for Refusal {
     fn from(cause: String) -> Self {
-        Refusal { place: Vec::new(), cause }
+        Refusal { location: Vec::new(), cause }
     }
 }
 
 impl Refusal {
     fn within(mut self, step: String) -> Self {
-        self.place.push(step);
+        self.location.push(step);
         self
     }
 }

@@ -24,7 +24,7 @@ const MAX_POSITIONS: usize = 10_000;
 /// The name of the schema's own file, as Confluent's clients expect it in a descriptor.
 const ROOT_NAME: &str = "default";
 
-pub(super) struct Linked {
+pub(super) struct LinkedFile {
     pub file: FileDescriptor,
     pub undefined_options: Settings,
     /// The reason to refuse the file as a new schema.
@@ -62,7 +62,7 @@ impl<'a> Linker<'a> {
     }
 
     /// Links the schema's own file, which was read from a text.
-    pub fn link_root(&mut self, source: Source) -> Result<Linked, String> {
+    pub fn link_root(&mut self, source: Source) -> Result<LinkedFile, String> {
         let Source { mut proto, settings, .. } = source;
         let has_meta = settings.values().flatten().any(|setting| setting.name.starts_with("(confluent."));
         if has_meta && proto.package() != "confluent" && !self.references.contains_key(built_in::META) {
@@ -75,7 +75,7 @@ impl<'a> Linker<'a> {
         self.link_imports(&name, &mut proto)?;
         let undefined_options = options::take_undefined(&mut proto, &self.pool)?;
         let file = self.add(&name, proto)?;
-        Ok(Linked { file, undefined_options, flaw: self.clashes.flaw.take() })
+        Ok(LinkedFile { file, undefined_options, flaw: self.clashes.flaw.take() })
     }
 
     /// Reads a file that can be imported.

@@ -9,7 +9,7 @@ pub use rules::{AccessFilter, AccessRule};
 pub use subjects::{SubjectRule, SubjectRuleFilter};
 
 use crate::admin::Admin;
-use crate::call::{Answer, CallFuture, Effect, answers};
+use crate::call::{CallFuture, CallResponse, Effect, impl_call_response};
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
 use crate::scram;
@@ -22,7 +22,7 @@ use strandline_wire::v1::access_client::AccessClient;
 /// Kafka's name for the cluster as a resource of rules.
 const CLUSTER_NAME: &str = "kafka-cluster";
 
-responses!(
+impl_call_response!(
     WhoAmIResponse,
     ListUsersResponse,
     DeleteUserResponse,
@@ -108,7 +108,7 @@ named! {
         DescribeConfigs = "describe-configs",
         /// Changing configurations. Includes `DescribeConfigs`.
         AlterConfigs = "alter-configs",
-        /// Being an idempotent producer; the right to write to a topic includes this.
+        /// Being an idempotent producer; the permission to write to a topic includes this.
         IdempotentWrite = "idempotent-write",
     }
 }
@@ -288,7 +288,7 @@ pub struct User {
 }
 
 impl Admin {
-    pub(crate) async fn access<T: Answer>(
+    pub(crate) async fn access<T: CallResponse>(
         &self,
         what: String,
         effect: Effect,

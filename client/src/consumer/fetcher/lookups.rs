@@ -5,7 +5,7 @@ use crate::commits::FetchedCommits;
 use crate::consumer::progress::AutoOffsetReset;
 use crate::error::Result;
 use crate::inner::Inner;
-use crate::resolve::Need;
+use crate::resolve::TopicRequirements;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(60);
 
 /// The starting positions that a group has for partitions.
-pub(super) struct Committed {
+pub(super) struct CommittedPositions {
     /// Topic ids by name.
     pub(super) topics: BTreeMap<Arc<str>, TopicId>,
     pub(super) offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
@@ -32,12 +32,12 @@ pub(super) async fn committed(
     group: &str,
     wanted: &[(TopicPartition, u64)],
     reset: AutoOffsetReset,
-) -> Result<Committed> {
+) -> Result<CommittedPositions> {
     let names = wanted.iter().map(|(tp, _)| tp.topic.clone()).collect();
     let mut topics = inner.current_ids(names).await?;
     for (tp, _) in wanted {
         if !topics.contains_key(&tp.topic) {
-            topics.insert(tp.topic.clone(), inner.resolve(&tp.topic, Need::CURRENT).await?.id);
+            topics.insert(tp.topic.clone(), inner.resolve(&tp.topic, TopicRequirements::CURRENT).await?.id);
         }
     }
     let partitions: Vec<_> = wanted.iter().map(|(tp, _)| tp.clone()).collect();
@@ -49,7 +49,7 @@ pub(super) async fn committed(
         AutoOffsetReset::Latest if !missing.is_empty() => added_since(inner, group, &missing).await?,
         _ => BTreeMap::new(),
     };
-    Ok(Committed { topics, offsets, added, unstable })
+    Ok(CommittedPositions { topics, offsets, added, unstable })
 }
 
 /// Returns those of `missing` that were added to their topic after the group began to read it, with a time

@@ -7,18 +7,18 @@
 
 mod lookups;
 
-use super::progress::{Fetched, PlannedFetch};
-use super::shared::Shared;
+use super::progress::{FetchedPartition, PlannedFetch};
+use super::shared::SharedState;
 use crate::backoff::Backoff;
 use crate::connection::Connection;
 use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
-use crate::isolation::{Aborted, readable_end};
+use crate::isolation::{AbortedTransactions, readable_end};
 use crate::stream::{self, BrokerStream, Kind};
 use crate::types::{TopicId, TopicPartition, id_bytes, id_from, millis};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use lookups::{Committed, committed, look_up};
+use lookups::{CommittedPositions, committed, look_up};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
@@ -89,10 +89,10 @@ impl Kind for Fetch {
 
 /// A fetch with the topic's id and the leader epoch.
 type RoutedFetch = (PlannedFetch, TopicId, i32);
-type CommittedAnswer = (Vec<(TopicPartition, u64)>, Result<Committed>);
+type CommittedResponse = (Vec<(TopicPartition, u64)>, Result<CommittedPositions>);
 /// Holds no offset if only the partition was looked up.
-type LookupAnswer = (TopicPartition, u64, Result<Option<(TopicId, i64)>>);
-type Refreshed = (Vec<String>, Result<()>);
+type LookupResponse = (TopicPartition, u64, Result<Option<(TopicId, i64)>>);
+type RefreshResult = (Vec<String>, Result<()>);
 
 /// Splits fetches into groups that fit into a request.
 fn split(mut wants: Vec<RoutedFetch>) -> impl Iterator<Item = Vec<RoutedFetch>> {
@@ -104,11 +104,11 @@ fn split(mut wants: Vec<RoutedFetch>) -> impl Iterator<Item = Vec<RoutedFetch>> 
 }
 
 pub(super) struct Fetcher {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     streams: BTreeMap<u64, BrokerStream<Fetch>>,
-    committed: FuturesUnordered<BoxFuture<'static, CommittedAnswer>>,
-    lookups: FuturesUnordered<BoxFuture<'static, LookupAnswer>>,
-    refreshing: Option<BoxFuture<'static, Refreshed>>,
+    committed: FuturesUnordered<BoxFuture<'static, CommittedResponse>>,
+    lookups: FuturesUnordered<BoxFuture<'static, LookupResponse>>,
+    refreshing: Option<BoxFuture<'static, RefreshResult>>,
     refresh_wanted: BTreeSet<String>,
     refresh_at: Option<Instant>,
     refresh_backoff: Backoff,
@@ -118,7 +118,7 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<SharedState>) -> Self {
         let options = &shared.client.inner.options;
         Fetcher {
             refresh_backoff: Backoff::new(options.retry),
@@ -262,9 +262,14 @@ impl Fetcher {
         }
     }
 
-    fn take_committed(&mut self, asked: Vec<(TopicPartition, u64)>, result: Result<Committed>, now: Instant) {
+    fn take_committed(
+        &mut self,
+        asked: Vec<(TopicPartition, u64)>,
+        result: Result<CommittedPositions>,
+        now: Instant,
+    ) {
         match result {
-            Ok(Committed { topics, offsets, added, unstable }) => self.shared.change(|state| {
+            Ok(CommittedPositions { topics, offsets, added, unstable }) => self.shared.change(|state| {
                 for (tp, incarnation) in &asked {
                     if unstable.contains(tp) {
                         let delay = self.retry_delay(state.positions.failures(tp));
@@ -419,7 +424,7 @@ impl Fetcher {
     fn handle(&mut self, event: Event) {
         let now = Instant::now();
         match event {
-            Event::Answered { ticket, response } => self.answered(ticket, response, now),
+            Event::Responded { ticket, response } => self.handle_response(ticket, response, now),
             Event::Lost { tickets, error } => {
                 // No such error is final: a stream that ends with its token opens again with a new one.
                 if !tickets.is_empty() {
@@ -460,8 +465,13 @@ impl Fetcher {
         }
     }
 
-    fn answered(&mut self, ticket: Vec<RequestedPartition>, response: v1::FetchResponse, now: Instant) {
-        // A broker that refuses the whole request answers with one error and no topic.
+    fn handle_response(
+        &mut self,
+        ticket: Vec<RequestedPartition>,
+        response: v1::FetchResponse,
+        now: Instant,
+    ) {
+        // A broker that refuses the whole request responds with one error and no topic.
         let refusal = response.partitions.iter().find(|result| result.topic_id.is_empty());
         let refusal = refusal.and_then(|result| Error::from_wire(result.error.as_ref()));
         let mut results: BTreeMap<(TopicId, i32), v1::FetchPartitionResult> = response
@@ -481,17 +491,18 @@ impl Fetcher {
                         continue;
                     }
                     // The partition has no new records.
-                    let nothing = Fetched { high_watermark: -1, log_start: -1, ..Fetched::default() };
+                    let nothing =
+                        FetchedPartition { high_watermark: -1, log_start: -1, ..FetchedPartition::default() };
                     state.positions.read_from(tp, asked.incarnation, asked.topic_id);
                     state.positions.fetched(tp, asked.incarnation, &nothing);
                     continue;
                 };
                 match Error::from_wire(result.error.as_ref()) {
                     None => {
-                        let fetched = Fetched {
+                        let fetched = FetchedPartition {
                             high_watermark: readable_end(&result),
                             batches: result.batches,
-                            aborted: Aborted::new(result.aborted),
+                            aborted: AbortedTransactions::new(result.aborted),
                             log_start: result.log_start_offset,
                             diverging: result.diverging.map(|end| (end.epoch, end.end_offset)),
                         };

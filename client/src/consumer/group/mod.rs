@@ -9,12 +9,12 @@
 use super::group_state::Mode;
 use super::handle::ConsumerHandle;
 use super::heartbeat::leave;
-use super::join::{JoinFailure, Joined, join_and_sync};
-use super::losses::{Occasion, check_missed};
+use super::join::{JoinFailure, JoinResult, join_and_sync};
+use super::losses::{LossContext, check_missed};
 use super::membership::{Cause, Membership, Partitions, Step};
 use super::positions::LastPositions;
 use super::progress::AutoOffsetReset;
-use super::shared::{Leaving, Shared};
+use super::shared::{LeaveReason, SharedState};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorCode, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
@@ -33,7 +33,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 const LOOK_PERIOD_MAX: Duration = Duration::from_secs(5);
 
 /// Asks the task to close, and waits until the consumer has left its group.
-pub(super) async fn close(shared: &Arc<Shared>, leaving: Leaving) -> Result<()> {
+pub(super) async fn close(shared: &Arc<SharedState>, leaving: LeaveReason) -> Result<()> {
     if shared.options.group.is_none() {
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub(super) async fn close(shared: &Arc<Shared>, leaving: Leaving) -> Result<()> 
 }
 
 /// The task's main loop.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<SharedState>) {
     let cooperative = |a: &super::Assignor| a.rules().protocol() == RebalanceProtocol::Cooperative;
     let protocol = if shared.options.assignors.iter().all(cooperative) {
         RebalanceProtocol::Cooperative
@@ -76,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             None => {
                 let result = driver.close().await;
                 let continues = shared.change(|state| {
-                    let continues = state.leaving == Some(Leaving::Unsubscribe);
+                    let continues = state.leaving == Some(LeaveReason::Unsubscribe);
                     if continues {
                         shared.forget_subscription(state);
                     }
@@ -93,7 +93,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 struct Driver {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     membership: Membership,
     backoff: Backoff,
     /// Whether this member leads the group: it makes the assignments, so it watches the topics for changes.
@@ -105,14 +105,14 @@ struct Driver {
     /// The error of the last commit, if it has failed. The partitions that are released next have missed it.
     commit_error: Option<Error>,
     /// The attempt to join that was running when the consumer began to close.
-    last_join: Option<BoxFuture<'static, Result<Joined, JoinFailure>>>,
+    last_join: Option<BoxFuture<'static, Result<JoinResult, JoinFailure>>>,
 }
 
 /// Sets [`GroupState::joining`](super::group_state::GroupState::joining) until it is dropped.
-struct RunningJoin(Arc<Shared>);
+struct RunningJoin(Arc<SharedState>);
 
 impl RunningJoin {
-    fn new(shared: Arc<Shared>) -> Self {
+    fn new(shared: Arc<SharedState>) -> Self {
         shared.group.joining.send_replace(true);
         RunningJoin(shared)
     }
@@ -125,7 +125,7 @@ impl Drop for RunningJoin {
 }
 
 impl Driver {
-    fn new(shared: Arc<Shared>, protocol: RebalanceProtocol) -> Self {
+    fn new(shared: Arc<SharedState>, protocol: RebalanceProtocol) -> Self {
         let backoff = Backoff::new(shared.client.inner.options.retry);
         let membership = Membership::new(protocol);
         Driver {
@@ -259,7 +259,7 @@ impl Driver {
                 let steps = self.membership.prepare(cause, |topic| subscribed.contains(topic));
                 self.execute(steps).await;
             }
-            // Joining now answers every request to rebalance. A removal from the group that was noticed in
+            // Joining now satisfies every request to rebalance. A removal from the group that was noticed in
             // the meantime still has to be handled.
             if self.shared.group.state.lock().rejoin.take() == Some(Cause::Lost) {
                 cause = Cause::Lost;
@@ -363,14 +363,17 @@ impl Driver {
                 self.commit_error = Some(error);
             }
         }
-        let occasion = match self.commit_error.take() {
+        let loss_context = match self.commit_error.take() {
             Some(error) => {
                 tracing::warn!(%error, "commit before releasing partitions failed");
-                Occasion::CommitFailed(error)
+                LossContext::CommitFailed(error)
             }
-            None => Occasion::Orderly,
+            None => LossContext::Orderly,
         };
-        self.shared.state.lock().note_losses(&self.shared.options, &occasion, &|tp| partitions.contains(tp));
+        self.shared
+            .state
+            .lock()
+            .note_losses(&self.shared.options, &loss_context, &|tp| partitions.contains(tp));
         self.stop_reading(partitions);
     }
 
@@ -401,7 +404,7 @@ impl Driver {
         let refused = self.shared.group.state.lock().refused.clone();
         self.shared.change(|state| {
             let cause = refused.unwrap_or_else(|| state.report_removal(&self.shared.options));
-            state.note_losses(&self.shared.options, &Occasion::Removed(cause), &|_| true);
+            state.note_losses(&self.shared.options, &LossContext::Removed(cause), &|_| true);
         });
         self.commit_error = None;
         self.stop_reading(&lost);
@@ -410,7 +413,7 @@ impl Driver {
     }
 
     fn handle(&self) -> ConsumerHandle {
-        ConsumerHandle { shared: self.shared.clone(), presence: None }
+        ConsumerHandle { shared: self.shared.clone(), leave_on_drop: None }
     }
 
     /// Joins and syncs once. Returns the assignment.
@@ -444,7 +447,7 @@ impl Driver {
             self.last_join = Some(joining);
             return Err(JoinFailure::Closing);
         };
-        let Joined { assignment, leads, known } = joined?;
+        let JoinResult { assignment, leads, known } = joined?;
         (self.leads, self.known) = (leads, known);
         let mut state = self.shared.group.state.lock();
         state.member.stable = true;
@@ -479,7 +482,7 @@ impl Driver {
         }
         if !self.shared.group.is_subscribed() {
             self.handle().commit_and_renew(true, |_| true).await?;
-            self.shared.state.lock().note_losses(&self.shared.options, &Occasion::Orderly, &|_| true);
+            self.shared.state.lock().note_losses(&self.shared.options, &LossContext::Orderly, &|_| true);
             return Ok(());
         }
         let mut result = Ok(());
@@ -499,7 +502,7 @@ impl Driver {
 
 /// Carries out steps as a rebalance would.
 #[cfg(test)]
-pub(super) async fn execute_for_test(shared: &Arc<Shared>, steps: Vec<Step>) {
+pub(super) async fn execute_for_test(shared: &Arc<SharedState>, steps: Vec<Step>) {
     Driver::new(shared.clone(), RebalanceProtocol::Cooperative).execute(steps).await;
 }
 

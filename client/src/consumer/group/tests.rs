@@ -117,10 +117,10 @@ async fn pending_background_commits_are_sent_before_the_consumer_closes() {
 
 /// Records its calls.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<Vec<&'static str>>>);
+struct RecordingListener(Arc<Mutex<Vec<&'static str>>>);
 
 #[async_trait]
-impl RebalanceListener for Heard {
+impl RebalanceListener for RecordingListener {
     async fn on_revoked(&self, _: &ConsumerHandle, _: &[TopicPartition]) {
         self.0.lock().push("revoked");
     }
@@ -139,7 +139,7 @@ async fn partitions_are_lost_if_the_group_removed_the_member_before_a_rebalance(
     for assignor in [Assignor::CooperativeSticky, Assignor::Range] {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[100]);
-        let heard = Heard::default();
+        let heard = RecordingListener::default();
         // So only the commit before the rebalance can notice the removal.
         let builder =
             member(client).auto_commit_interval(PATIENCE).heartbeat_interval(Duration::from_secs(3));

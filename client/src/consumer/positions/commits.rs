@@ -1,7 +1,7 @@
 //! The offsets that a commit takes from the positions.
 
 use super::{Positions, ReadState, Slot};
-use crate::consumer::progress::{Commit, Commits, Uncommitted};
+use crate::consumer::progress::{Commit, Commits, UncommittedRecords};
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ impl Positions {
     }
 
     /// Returns what the group would read again in each partition. A deleted topic has nothing to read.
-    pub(crate) fn uncommitted_records(&self) -> impl Iterator<Item = (&TopicPartition, Uncommitted)> {
+    pub(crate) fn uncommitted_records(&self) -> impl Iterator<Item = (&TopicPartition, UncommittedRecords)> {
         let existing = self.slots.iter().filter(|(_, slot)| !matches!(slot.state, ReadState::TopicMissing));
         existing.map(|(tp, slot)| (tp, slot.progress.uncommitted()))
     }

@@ -20,8 +20,8 @@
 //! - A position belongs to one topic, identified by its id. If a topic is deleted and created again, its
 //!   partitions start anew, because the old offsets mean nothing in the new topic.
 
-mod answers;
 mod commits;
+mod fetches;
 mod sessions;
 mod streams;
 mod transactions;

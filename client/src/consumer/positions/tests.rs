@@ -1,5 +1,5 @@
 use super::super::cursor::{Cursor, Next};
-use super::super::progress::{Fetched, PlannedFetch};
+use super::super::progress::{FetchedPartition, PlannedFetch};
 use super::super::testing::batches;
 use super::*;
 use bytes::{Bytes, BytesMut};
@@ -9,8 +9,8 @@ fn tp(partition: i32) -> TopicPartition {
     TopicPartition::new("t", partition)
 }
 
-fn fetched(batches: Bytes) -> Fetched {
-    Fetched { batches, high_watermark: 1000, ..Fetched::default() }
+fn fetched(batches: Bytes) -> FetchedPartition {
+    FetchedPartition { batches, high_watermark: 1000, ..FetchedPartition::default() }
 }
 
 fn at(reset: AutoOffsetReset, offset: i64) -> Positions {
@@ -27,7 +27,7 @@ fn want(positions: &Positions) -> PlannedFetch {
     wants.remove(0)
 }
 
-fn fetch(positions: &mut Positions, response: &Fetched) -> bool {
+fn fetch(positions: &mut Positions, response: &FetchedPartition) -> bool {
     let want = want(positions);
     positions.fetching(&want.partition, want.incarnation);
     positions.read_from(&want.partition, want.incarnation, TopicId::default());
@@ -127,7 +127,7 @@ async fn partitions_are_served_in_turn() {
 }
 
 #[tokio::test]
-async fn an_answer_from_before_a_seek_is_dropped() {
+async fn a_response_from_before_a_seek_is_dropped() {
     let mut positions = at(AutoOffsetReset::Error, 0);
     let old = want(&positions);
     positions.fetching(&old.partition, old.incarnation);
@@ -210,7 +210,7 @@ async fn a_seek_to_the_first_record_follows_the_log_start_with_every_reset_polic
             let mut positions = after_lookup(reset, spec);
             refuse_below(&mut positions, 6);
             // A broker leaves a partition out if the response has no room for it.
-            fetch(&mut positions, &Fetched::default());
+            fetch(&mut positions, &FetchedPartition::default());
             refuse_below(&mut positions, 8);
             assert!(positions.take_error().is_none());
             assert_eq!(want(&positions).offset, 8);
@@ -247,7 +247,7 @@ async fn a_position_past_the_end_never_goes_back_silently() {
 }
 
 #[tokio::test]
-async fn an_out_of_range_answer_to_a_fetch_ahead_of_the_position_is_not_reported() {
+async fn an_out_of_range_response_to_a_fetch_ahead_of_the_position_is_not_reported() {
     let mut positions = at(AutoOffsetReset::Error, 0);
     fetch(&mut positions, &fetched(batches(0, 1, &[10])));
     let w = want(&positions);
@@ -264,7 +264,7 @@ async fn a_truncation_below_the_position_is_reported_with_every_reset_policy() {
         let mut positions = at(reset, 0);
         fetch(&mut positions, &fetched(batches(0, 4, &[10])));
         assert_eq!(hand_out(&mut positions).len(), 10);
-        fetch(&mut positions, &Fetched { diverging: Some((4, 6)), ..Fetched::default() });
+        fetch(&mut positions, &FetchedPartition { diverging: Some((4, 6)), ..FetchedPartition::default() });
         let error = positions.take_error().unwrap();
         let expected = ErrorKind::Truncated { partition: tp(0), position: 10, epoch: 4, end_offset: 6 };
         assert_eq!(error.kind(), &expected);
@@ -284,7 +284,7 @@ async fn a_position_stored_by_the_application_is_checked_by_its_epoch() {
     assert!(positions.resume(&tp(0), 10, 3) && !positions.resume(&tp(1), 10, 3));
     assert_eq!((want(&positions).offset, want(&positions).last_fetched_epoch), (10, 3));
     assert_eq!(committable(&positions, false), Some((10, Some(3))));
-    fetch(&mut positions, &Fetched { diverging: Some((3, 6)), ..Fetched::default() });
+    fetch(&mut positions, &FetchedPartition { diverging: Some((3, 6)), ..FetchedPartition::default() });
     let expected = ErrorKind::Truncated { partition: tp(0), position: 10, epoch: 3, end_offset: 6 };
     assert_eq!(positions.take_error().unwrap().kind(), &expected);
 }
@@ -297,7 +297,7 @@ async fn a_diverging_log_is_reported_even_if_it_extends_past_the_position() {
     fetch(&mut positions, &fetched(read.into()));
     assert_eq!(hand_out(&mut positions).len(), 10);
     assert_eq!((want(&positions).offset, want(&positions).last_fetched_epoch), (10, 3));
-    fetch(&mut positions, &Fetched { diverging: Some((1, 34)), ..Fetched::default() });
+    fetch(&mut positions, &FetchedPartition { diverging: Some((1, 34)), ..FetchedPartition::default() });
     let expected = ErrorKind::Truncated { partition: tp(0), position: 10, epoch: 1, end_offset: 4 };
     assert_eq!(positions.take_error().unwrap().kind(), &expected);
     assert_eq!((want(&positions).offset, want(&positions).last_fetched_epoch), (4, 1));
@@ -309,7 +309,7 @@ async fn the_next_fetch_carries_the_epoch_of_the_last_record_handed_out() {
     fetch(&mut positions, &fetched(batches(0, 1, &[4])));
     assert_eq!(hand_out(&mut positions).len(), 4);
     fetch(&mut positions, &fetched(batches(4, 3, &[4])));
-    fetch(&mut positions, &Fetched { diverging: Some((2, 20)), ..Fetched::default() });
+    fetch(&mut positions, &FetchedPartition { diverging: Some((2, 20)), ..FetchedPartition::default() });
     assert!(positions.take_error().is_none());
     assert_eq!((want(&positions).offset, want(&positions).last_fetched_epoch), (4, 1));
 }
@@ -318,7 +318,7 @@ async fn the_next_fetch_carries_the_epoch_of_the_last_record_handed_out() {
 async fn a_truncation_above_the_position_only_drops_what_was_fetched_ahead() {
     let mut positions = at(AutoOffsetReset::Error, 0);
     fetch(&mut positions, &fetched(batches(0, 4, &[10])));
-    fetch(&mut positions, &Fetched { diverging: Some((3, 6)), ..Fetched::default() });
+    fetch(&mut positions, &FetchedPartition { diverging: Some((3, 6)), ..FetchedPartition::default() });
     assert!(positions.take_error().is_none() && positions.take_chunk().is_none());
     assert_eq!((want(&positions).offset, want(&positions).last_fetched_epoch), (0, 3));
 }

@@ -1,7 +1,7 @@
 //! Progress in a partition, and the values that [`super::positions`] exchanges with the fetcher and the
 //! application's side.
 
-use crate::isolation::Aborted;
+use crate::isolation::AbortedTransactions;
 use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -52,26 +52,26 @@ pub(crate) struct Progress {
     consumed_epoch: AtomicI32,
     /// The offset that the group has committed as far as this consumer knows; -1 if unknown.
     committed: AtomicI64,
-    /// Value of [`Unacknowledged::moves`] while this is the partition's current progress.
+    /// Value of [`UnacknowledgedRecords::moves`] while this is the partition's current progress.
     moves: u64,
-    tenure: Arc<Tenure>,
+    assignment: Arc<AssignmentState>,
 }
 
 /// The part of a partition's progress that lasts as long as its assignment. A seek replaces the [`Progress`], and
 /// keeps this.
 #[derive(Debug)]
-struct Tenure {
+struct AssignmentState {
     /// The group's last known commit or, without one, the first position; -1 while that is looked up.
     stored: AtomicI64,
     /// The offset that `commit_async` has last accepted; -1 for none.
     requested: AtomicI64,
     /// `None` unless records are acknowledged one by one.
-    unacknowledged: Option<Mutex<Unacknowledged>>,
+    unacknowledged: Option<Mutex<UnacknowledgedRecords>>,
 }
 
 /// The records that were handed out and not acknowledged. `consumed` never passes one of them.
 #[derive(Debug, Default)]
-struct Unacknowledged {
+struct UnacknowledgedRecords {
     /// Number of times that the position was moved.
     moves: u64,
     /// Offset after the last record that was unacknowledged at the last move. No later record can be left behind.
@@ -82,7 +82,7 @@ struct Unacknowledged {
 /// A record that waits for its acknowledgement.
 #[derive(Debug, Default)]
 struct PendingRecord {
-    /// Value of [`Unacknowledged::moves`] when the record was last handed out.
+    /// Value of [`UnacknowledgedRecords::moves`] when the record was last handed out.
     moves: u64,
     /// The record's own copy of its topic's name, which lives as long as the application has the record or a clone.
     /// Nothing else tells a record that a seek was meant to skip from one that another worker is processing. `None`
@@ -96,7 +96,7 @@ impl PendingRecord {
     }
 }
 
-impl Unacknowledged {
+impl UnacknowledgedRecords {
     fn first(&self) -> Option<i64> {
         self.offsets.first_key_value().map(|(offset, _)| *offset)
     }
@@ -108,7 +108,7 @@ pub(crate) const UNACKNOWLEDGED_MAX: usize = 100_000;
 
 /// The outcome of [`Progress::hand_out_record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HandOut {
+pub(crate) enum HandOutResult {
     Done,
     /// The record is handed out, and exceeds [`UNACKNOWLEDGED_MAX`].
     TooMany,
@@ -118,7 +118,7 @@ pub(crate) enum HandOut {
 
 /// The records of a partition that the group would read again if the consumer gave it up now.
 #[derive(Clone, Debug)]
-pub(crate) struct Uncommitted {
+pub(crate) struct UncommittedRecords {
     /// From the group's offset to the position.
     pub(crate) offsets: Range<i64>,
     /// The offset for an automatic commit.
@@ -134,15 +134,15 @@ pub(crate) struct Uncommitted {
 impl Progress {
     /// Returns the first progress of an assignment.
     pub(super) fn new(offset: i64, epoch: i32, acknowledged_singly: bool) -> Arc<Self> {
-        let tenure = Tenure {
+        let assignment = AssignmentState {
             stored: AtomicI64::new(offset),
             requested: AtomicI64::new(-1),
             unacknowledged: acknowledged_singly.then(Mutex::default),
         };
-        Progress::within(Arc::new(tenure), 0, offset, epoch)
+        Progress::within(Arc::new(assignment), 0, offset, epoch)
     }
 
-    fn within(tenure: Arc<Tenure>, moves: u64, offset: i64, epoch: i32) -> Arc<Self> {
+    fn within(assignment: Arc<AssignmentState>, moves: u64, offset: i64, epoch: i32) -> Arc<Self> {
         Arc::new(Progress {
             start: offset,
             position: AtomicI64::new(offset),
@@ -151,30 +151,30 @@ impl Progress {
             consumed_epoch: AtomicI32::new(epoch),
             committed: AtomicI64::new(-1),
             moves,
-            tenure,
+            assignment,
         })
     }
 
     /// Returns the progress that replaces this one. It starts at `offset`, or at an earlier unacknowledged record.
     fn successor(&self, offset: i64, epoch: i32) -> Arc<Self> {
-        let tenure = self.tenure.clone();
-        let Some(unacknowledged) = &self.tenure.unacknowledged else {
-            return Progress::within(tenure, 0, offset, epoch);
+        let assignment = self.assignment.clone();
+        let Some(unacknowledged) = &self.assignment.unacknowledged else {
+            return Progress::within(assignment, 0, offset, epoch);
         };
         let mut unacknowledged = unacknowledged.lock();
         unacknowledged.moves += 1;
         unacknowledged.end_at_move = unacknowledged.offsets.last_key_value().map_or(0, |(last, _)| last + 1);
         let start = unacknowledged.first().map_or(offset, |first| first.min(offset));
-        Progress::within(tenure, unacknowledged.moves, start, epoch)
+        Progress::within(assignment, unacknowledged.moves, start, epoch)
     }
 
     /// Returns the progress for reading on at `offset`.
     pub(super) fn moved_to(&self, offset: i64, epoch: i32) -> Arc<Self> {
-        if self.tenure.stored.load(Ordering::Relaxed) < 0 {
-            self.tenure.stored.store(offset, Ordering::Relaxed);
+        if self.assignment.stored.load(Ordering::Relaxed) < 0 {
+            self.assignment.stored.store(offset, Ordering::Relaxed);
         }
-        self.tenure.requested.fetch_min(offset, Ordering::Relaxed);
-        if let Some(unacknowledged) = &self.tenure.unacknowledged
+        self.assignment.requested.fetch_min(offset, Ordering::Relaxed);
+        if let Some(unacknowledged) = &self.assignment.unacknowledged
             && let Some(pending) = unacknowledged.lock().offsets.get_mut(&offset)
         {
             pending.topic = None;
@@ -199,7 +199,7 @@ impl Progress {
 
     /// Whether both belong to the same assignment of a partition.
     pub(super) fn shares_tenure(&self, other: &Progress) -> bool {
-        Arc::ptr_eq(&self.tenure, &other.tenure)
+        Arc::ptr_eq(&self.assignment, &other.assignment)
     }
 
     pub(crate) fn position(&self) -> i64 {
@@ -230,16 +230,16 @@ impl Progress {
         self.position.store(next, Ordering::Release);
     }
 
-    pub(crate) fn hand_out_record(&self, record: &mut ConsumerRecord) -> HandOut {
+    pub(crate) fn hand_out_record(&self, record: &mut ConsumerRecord) -> HandOutResult {
         let offset = record.offset;
         let epoch = record.leader_epoch;
-        let Some(unacknowledged) = &self.tenure.unacknowledged else {
+        let Some(unacknowledged) = &self.assignment.unacknowledged else {
             self.hand_out(offset + 1, epoch);
-            return HandOut::Done;
+            return HandOutResult::Done;
         };
         let mut unacknowledged = unacknowledged.lock();
         if unacknowledged.moves != self.moves {
-            return HandOut::Overtaken;
+            return HandOutResult::Overtaken;
         }
         let pending = unacknowledged.offsets.entry(offset).or_default();
         // A worker may still have an earlier delivery of the record.
@@ -247,11 +247,15 @@ impl Progress {
         record.topic = earlier.unwrap_or_else(|| Arc::from(&*record.topic));
         *pending = PendingRecord { moves: self.moves, topic: Some(Arc::downgrade(&record.topic)) };
         self.hand_out(offset + 1, epoch);
-        if unacknowledged.offsets.len() > UNACKNOWLEDGED_MAX { HandOut::TooMany } else { HandOut::Done }
+        if unacknowledged.offsets.len() > UNACKNOWLEDGED_MAX {
+            HandOutResult::TooMany
+        } else {
+            HandOutResult::Done
+        }
     }
 
     pub(super) fn acknowledge(&self, offset: i64) {
-        if let Some(unacknowledged) = &self.tenure.unacknowledged {
+        if let Some(unacknowledged) = &self.assignment.unacknowledged {
             unacknowledged.lock().offsets.remove(&offset);
             self.consume();
         }
@@ -259,7 +263,7 @@ impl Progress {
 
     /// Stops waiting for the acknowledgements of these records.
     pub(super) fn forget_unacknowledged(&self, offsets: Range<i64>) {
-        let Some(unacknowledged) = &self.tenure.unacknowledged else { return };
+        let Some(unacknowledged) = &self.assignment.unacknowledged else { return };
         let mut unacknowledged = unacknowledged.lock();
         while let Some((&offset, _)) = unacknowledged.offsets.range(offsets.clone()).next() {
             unacknowledged.offsets.remove(&offset);
@@ -269,7 +273,7 @@ impl Progress {
     /// Returns the first unacknowledged record that the position was moved past, so that it is not handed out again.
     /// Only records that match `of` count.
     fn left_behind(&self, of: fn(&PendingRecord) -> bool) -> Option<i64> {
-        let unacknowledged = self.tenure.unacknowledged.as_ref()?.lock();
+        let unacknowledged = self.assignment.unacknowledged.as_ref()?.lock();
         let mut before = unacknowledged.offsets.range(..self.position().min(unacknowledged.end_at_move));
         before.find(|(_, pending)| pending.moves != self.moves && of(pending)).map(|(offset, _)| *offset)
     }
@@ -286,7 +290,7 @@ impl Progress {
 
     /// Marks everything that was handed out as processed, up to the first unacknowledged record.
     pub(crate) fn consume(&self) {
-        let unacknowledged = self.tenure.unacknowledged.as_ref().map(Mutex::lock);
+        let unacknowledged = self.assignment.unacknowledged.as_ref().map(Mutex::lock);
         let (next, epoch) = self.handed_out();
         let first = unacknowledged.and_then(|unacknowledged| unacknowledged.first());
         self.consume_to(first.unwrap_or(next), epoch);
@@ -295,15 +299,15 @@ impl Progress {
     /// Notes that `offset` is now the group's offset.
     pub(super) fn stored_at(&self, offset: i64) {
         self.committed_to(offset);
-        self.tenure.stored.store(offset, Ordering::Relaxed);
+        self.assignment.stored.store(offset, Ordering::Relaxed);
     }
 
-    pub(super) fn uncommitted(&self) -> Uncommitted {
-        let stored = self.tenure.stored.load(Ordering::Relaxed).max(0);
-        Uncommitted {
+    pub(super) fn uncommitted(&self) -> UncommittedRecords {
+        let stored = self.assignment.stored.load(Ordering::Relaxed).max(0);
+        UncommittedRecords {
             offsets: stored..self.position().max(stored),
             processed: self.consumed().0,
-            requested: self.tenure.requested.load(Ordering::Relaxed),
+            requested: self.assignment.requested.load(Ordering::Relaxed),
             left_behind: self.left_behind(|_| true),
             abandoned: self.left_behind(|pending| !pending.is_in_progress()),
         }
@@ -343,14 +347,14 @@ impl Commit {
     /// Notes that the application counts on this commit, without waiting for it.
     pub(super) fn requested(&self) {
         if let Some(progress) = &self.progress {
-            progress.tenure.requested.store(self.position.offset, Ordering::Relaxed);
+            progress.assignment.requested.store(self.position.offset, Ordering::Relaxed);
         }
     }
 
     /// Notes that the application has chosen this offset, also if it has requested a later one before.
     pub(super) fn chosen(&self) {
         if let Some(progress) = &self.progress {
-            progress.tenure.requested.fetch_min(self.position.offset, Ordering::Relaxed);
+            progress.assignment.requested.fetch_min(self.position.offset, Ordering::Relaxed);
         }
     }
 
@@ -370,7 +374,7 @@ pub(crate) struct Chunk {
     pub(crate) end: i64,
     /// Leader epoch of its last batch.
     pub(crate) epoch: i32,
-    pub(crate) aborted: Aborted,
+    pub(crate) aborted: AbortedTransactions,
 }
 
 /// A fetch that is due.
@@ -387,9 +391,9 @@ pub(crate) struct PlannedFetch {
 
 /// The response to a fetch for one partition, without an error.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fetched {
+pub(crate) struct FetchedPartition {
     pub(crate) batches: Bytes,
-    pub(crate) aborted: Aborted,
+    pub(crate) aborted: AbortedTransactions,
     /// The stable end, for a consumer of committed records.
     pub(crate) high_watermark: i64,
     pub(crate) log_start: i64,

@@ -12,7 +12,7 @@ use super::{LinkKind, LinkSettings, LinkState, LinkStatus, Links, only, rejected
 use crate::call::Effect;
 use crate::error::{Error, ErrorCode, Result};
 use futures::future::BoxFuture;
-use plan::{Claims, Pair, Plan};
+use plan::{Claims, Plan, TopicPair};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_wire::v1;
@@ -106,10 +106,10 @@ impl Links {
         let mut topics = Vec::new();
         let mut aborted = BTreeSet::<String>::new();
         for pair in pairs {
-            let is_open = pair.here.is_some_and(|here| here.state() == v1::LinkTopicState::Open);
-            if let Some(there) = pair.there.filter(|_| !is_open) {
+            let is_open = pair.local.is_some_and(|local| local.state() == v1::LinkTopicState::Open);
+            if let Some(remote) = pair.remote.filter(|_| !is_open) {
                 topics.push(pair.name);
-                aborted.extend(there.open_transactions);
+                aborted.extend(remote.open_transactions);
             }
         }
         Ok(Switched { topics, aborted: aborted.into_iter().collect() })
@@ -126,7 +126,7 @@ impl Links {
             let (_, info) = self.mirror(link).await?;
             let selected = select(topics, info.topics.iter())?;
             let steps = plan::promote(info.topics.iter().filter(|topic| selected.contains(&topic.name)));
-            // After an attempt whose answer was lost, the status no longer shows the lag.
+            // After an attempt whose response was lost, the status no longer shows the lag.
             let status = before.filter(|_| steps.is_empty()).unwrap_or_else(|| LinkStatus::parse(info));
             match self.step(&status.settings.name, steps).await {
                 Ok(()) => return Ok(status),
@@ -165,11 +165,11 @@ impl Links {
         if let Plan::Refuse(reason) = plan::rejoin(&pairs, !topics.is_empty()) {
             return Err(rejected(reason));
         }
-        let here = LinkStatus::parse(self.mirror(&clusters.here.1).await?.1);
-        let there = LinkStatus::parse(primary.mirror(&clusters.there.1).await.map_err(of_other)?.1);
+        let local = LinkStatus::parse(self.mirror(&clusters.local.1).await?.1);
+        let remote = LinkStatus::parse(primary.mirror(&clusters.remote.1).await.map_err(of_other)?.1);
         let cuts = clusters.topics.iter().filter_map(|name| {
-            let own = here.topic(name).filter(|topic| topic.state != LinkState::Copying)?;
-            let other = there.topic(name).filter(|topic| topic.state == LinkState::Open)?;
+            let own = local.topic(name).filter(|topic| topic.state != LinkState::Copying)?;
+            let other = remote.topic(name).filter(|topic| topic.state == LinkState::Open)?;
             let beyond = own.partitions.iter().zip(&other.partitions).map(|(own, other)| {
                 let common = own.leader.and(other.opened_at)?.max(own.log_start);
                 Some((own.log_end - common).max(0))
@@ -214,8 +214,8 @@ impl Links {
 
 /// Two clusters that have links to each other, each with the name of its link.
 struct Clusters<'a> {
-    here: (&'a Links, String),
-    there: (&'a Links, String),
+    local: (&'a Links, String),
+    remote: (&'a Links, String),
     /// Fixed for one pass, so that a topic that is created meanwhile keeps no writer waiting.
     topics: BTreeSet<String>,
     is_paused: bool,
@@ -224,9 +224,9 @@ struct Clusters<'a> {
 }
 
 impl<'a> Clusters<'a> {
-    async fn find(here: &'a Links, there: &'a Links, link: &str, topics: &[String]) -> Result<Self> {
-        let (own_id, own) = here.mirror(link).await?;
-        let response = there.describe("", true).await.map_err(of_other)?;
+    async fn find(local: &'a Links, remote: &'a Links, link: &str, topics: &[String]) -> Result<Self> {
+        let (own_id, own) = local.mirror(link).await?;
+        let response = remote.describe("", true).await.map_err(of_other)?;
         if response.cluster_id != own.cluster_id_there {
             let wanted = &own.cluster_id_there;
             let found = &response.cluster_id;
@@ -241,16 +241,16 @@ impl<'a> Clusters<'a> {
         };
         let topics = select(topics, own.topics.iter().chain(&other.topics))?;
         let name = |settings: Option<v1::LinkSettings>| settings.unwrap_or_default().name;
-        let here = (here, name(own.settings));
-        let there = (there, name(other.settings));
-        Ok(Clusters { here, there, topics, is_paused: own.paused, switch: None })
+        let local = (local, name(own.settings));
+        let remote = (remote, name(other.settings));
+        Ok(Clusters { local, remote, topics, is_paused: own.paused, switch: None })
     }
 
     async fn run(
         &self,
         what: &str,
         timeout: Duration,
-        decide: impl Fn(&[Pair], &Claims) -> Plan,
+        decide: impl Fn(&[TopicPair], &Claims) -> Plan,
     ) -> Result<Switched> {
         let began = Instant::now();
         let mut progress = Progress::default();
@@ -259,7 +259,7 @@ impl<'a> Clusters<'a> {
                 Ok(Some((pairs, groups))) => {
                     match self.guard(decide(&pairs, &progress.claims), &pairs, &mut progress).await {
                         Ok(Plan::Done(topics)) => return Ok(Switched { topics, aborted: progress.aborted }),
-                        Ok(Plan::Refuse(reason)) if pairs.iter().any(Pair::is_closed) => {
+                        Ok(Plan::Refuse(reason)) if pairs.iter().any(TopicPair::is_closed) => {
                             return Err(rejected(format!(
                                 "{reason}; writes wait until a switch to one of the clusters has succeeded"
                             )));
@@ -309,13 +309,13 @@ impl<'a> Clusters<'a> {
                 Plan::Open(_) if progress.waits_for(groups) => {
                     return Ok(Some("the last offsets of groups are being copied".to_owned()));
                 }
-                Plan::Here(steps) | Plan::Open(steps) => {
+                Plan::Local(steps) | Plan::Open(steps) => {
                     progress.has_changed = true;
-                    self.here.0.step(&self.here.1, steps).await?;
+                    self.local.0.step(&self.local.1, steps).await?;
                 }
-                Plan::There(steps, claims) => {
+                Plan::Remote(steps, claims) => {
                     progress.has_changed = true;
-                    self.there.0.step(&self.there.1, steps).await.map_err(of_other)?;
+                    self.remote.0.step(&self.remote.1, steps).await.map_err(of_other)?;
                     progress.claims.extend(claims);
                 }
             }
@@ -325,20 +325,23 @@ impl<'a> Clusters<'a> {
 
     /// Reads the topics of both clusters, and the groups here. Returns `None` if a topic here has changed while the
     /// other cluster was read: the states may never have existed together.
-    async fn look(&self) -> Result<Option<(Vec<Pair>, Vec<v1::LinkGroupInfo>)>> {
+    async fn look(&self) -> Result<Option<(Vec<TopicPair>, Vec<v1::LinkGroupInfo>)>> {
         let by_name = |topics: Vec<v1::LinkTopicInfo>| -> BTreeMap<_, _> {
             topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()
         };
-        let before = by_name(self.here.0.mirror(&self.here.1).await?.1.topics);
-        let mut there = by_name(self.there.0.mirror(&self.there.1).await.map_err(of_other)?.1.topics);
-        let v1::LinkInfo { topics, groups, .. } = self.here.0.mirror(&self.here.1).await?.1;
-        let mut here = by_name(topics);
+        let before = by_name(self.local.0.mirror(&self.local.1).await?.1.topics);
+        let mut remote = by_name(self.remote.0.mirror(&self.remote.1).await.map_err(of_other)?.1.topics);
+        let v1::LinkInfo { topics, groups, .. } = self.local.0.mirror(&self.local.1).await?.1;
+        let mut local = by_name(topics);
         let version = |topic: &v1::LinkTopicInfo| topic.version;
-        if self.topics.iter().any(|name| before.get(name).map(version) != here.get(name).map(version)) {
+        if self.topics.iter().any(|name| before.get(name).map(version) != local.get(name).map(version)) {
             return Ok(None);
         }
-        let pair =
-            |name: &String| Pair { name: name.clone(), here: here.remove(name), there: there.remove(name) };
+        let pair = |name: &String| TopicPair {
+            name: name.clone(),
+            local: local.remove(name),
+            remote: remote.remove(name),
+        };
         Ok(Some((self.topics.iter().map(pair).collect(), groups)))
     }
 }

@@ -1,5 +1,5 @@
-//! Decides the next step of a switch or a rejoin from the states of both clusters. *Here* is the cluster that is to be
-//! open after a switch.
+//! Decides the next step of a switch or a rejoin from the states of both clusters. The *local* cluster ("here") is to
+//! be open after a switch; the other is the *remote* cluster ("there").
 //!
 //! Every step names the version of the topic that it changes. A switch opens a topic here only if it has, in this
 //! order, read the version here, changed the version there, and found the version here unchanged. So of two switches in
@@ -8,7 +8,7 @@
 //! No node can send commands to the other cluster, so the SDK takes the steps, with credentials for each side. It
 //! remembers nothing that a repeated command would need.
 //!
-//! | Step | Here | There | Condition |
+//! | Step | Local | Remote | Condition |
 //! |---|---|---|---|
 //! | 1 | closing | open | The copy is at most 5 s behind |
 //! | 2 | closing | returning | |
@@ -31,25 +31,25 @@ const CLOSE_WITHIN_MS: u64 = 5_000;
 
 /// A topic as both clusters had it at one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Pair {
+pub(super) struct TopicPair {
     pub name: String,
-    pub here: Option<LinkTopicInfo>,
-    pub there: Option<LinkTopicInfo>,
+    pub local: Option<LinkTopicInfo>,
+    pub remote: Option<LinkTopicInfo>,
 }
 
-impl Pair {
+impl TopicPair {
     /// Whether the topic has these states.
-    pub fn is_in(&self, here: LinkTopicState, there: LinkTopicState) -> bool {
-        [&self.here, &self.there].map(|side| side.as_ref().map(LinkTopicInfo::state))
-            == [Some(here), Some(there)]
+    pub fn is_in(&self, local: LinkTopicState, remote: LinkTopicState) -> bool {
+        [&self.local, &self.remote].map(|side| side.as_ref().map(LinkTopicInfo::state))
+            == [Some(local), Some(remote)]
     }
 
     /// Whether a switch has closed the topic on one side, and not opened it on the other.
     pub fn is_closed(&self) -> bool {
-        let sides = self.here.as_ref().zip(self.there.as_ref());
-        sides.is_some_and(|(here, there)| {
+        let sides = self.local.as_ref().zip(self.remote.as_ref());
+        sides.is_some_and(|(local, remote)| {
             matches!(
-                (here.state(), there.state()),
+                (local.state(), remote.state()),
                 (Copying | Closing, Returning) | (Returning, Copying | Closing)
             )
         })
@@ -66,16 +66,16 @@ pub(super) enum Plan {
     Done(Vec<String>),
     Refuse(String),
     Wait(String),
-    Here(Vec<MirrorStep>),
-    /// Like `Here`, for the step that opens the topics.
+    Local(Vec<MirrorStep>),
+    /// Like `Local`, for the step that opens the topics.
     Open(Vec<MirrorStep>),
     /// The claims hold once the steps have succeeded.
-    There(Vec<MirrorStep>, Claims),
+    Remote(Vec<MirrorStep>, Claims),
 }
 
 /// The next step for one topic. Topics advance together, so the lowest step of all is taken.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Next {
+enum TopicStep {
     Refuse(String),
     /// The topic is open there, and begins to copy here.
     Follow,
@@ -84,7 +84,7 @@ enum Next {
     CatchUp(String),
     /// The topic takes this state here.
     Prepare(LinkTopicState),
-    CloseThere,
+    CloseRemote,
     Wait(String),
     Open,
     /// The topic copies here, so the other side forgets its promotion.
@@ -95,84 +95,88 @@ enum Next {
 }
 
 /// Plans a switch to this cluster.
-pub(super) fn switch(pairs: &[Pair], claims: &Claims) -> Plan {
-    combine(pairs, |pair| match (&pair.here, &pair.there) {
-        (Some(here), Some(there)) => switch_topic(here, there, claims.get(&pair.name) == Some(&here.version)),
-        (Some(here), None) if here.state() == Open => Next::Done,
+pub(super) fn switch(pairs: &[TopicPair], claims: &Claims) -> Plan {
+    combine(pairs, |pair| match (&pair.local, &pair.remote) {
+        (Some(local), Some(remote)) => {
+            switch_topic(local, remote, claims.get(&pair.name) == Some(&local.version))
+        }
+        (Some(local), None) if local.state() == Open => TopicStep::Done,
         // It was deleted there.
-        (Some(here), None) if !here.stopped.is_empty() => Next::Skip,
-        (Some(_), None) => Next::CatchUp("does not belong to the other cluster's link".to_owned()),
-        (None, Some(there)) if !pulls(there) => Next::CatchUp("has no copy here".to_owned()),
-        (None, _) => Next::Skip,
+        (Some(local), None) if !local.stopped.is_empty() => TopicStep::Skip,
+        (Some(_), None) => TopicStep::CatchUp("does not belong to the other cluster's link".to_owned()),
+        (None, Some(remote)) if !pulls(remote) => TopicStep::CatchUp("has no copy here".to_owned()),
+        (None, _) => TopicStep::Skip,
     })
 }
 
-fn switch_topic(here: &LinkTopicInfo, there: &LinkTopicInfo, is_claimed: bool) -> Next {
-    match (here.state(), there.state()) {
-        (Open, Copying) => Next::Done,
-        (Open, Closing | Returning) => Next::Release,
-        (Open, Open) => Next::Refuse(
+fn switch_topic(local: &LinkTopicInfo, remote: &LinkTopicInfo, is_claimed: bool) -> TopicStep {
+    match (local.state(), remote.state()) {
+        (Open, Copying) => TopicStep::Done,
+        (Open, Closing | Returning) => TopicStep::Release,
+        (Open, Open) => TopicStep::Refuse(
             "is open on both clusters; run `strandline mirror rejoin` on the one that was replaced"
                 .to_owned(),
         ),
-        (Returning, Open) => Next::Follow,
-        (Returning, Returning) | (Copying | Closing, Copying | Closing) => Next::Refuse(
+        (Returning, Open) => TopicStep::Follow,
+        (Returning, Returning) | (Copying | Closing, Copying | Closing) => TopicStep::Refuse(
             "is closed on both clusters; run `strandline mirror promote` on the one with more records"
                 .to_owned(),
         ),
         // A switch away from here has not opened the topic there, so this side has every record.
-        (Returning, Copying | Closing) if is_claimed => Next::Open,
-        (Returning, Copying | Closing) => Next::CloseThere,
+        (Returning, Copying | Closing) if is_claimed => TopicStep::Open,
+        (Returning, Copying | Closing) => TopicStep::CloseRemote,
         (Copying | Closing, Open | Returning) => {
             let mut reasons =
-                here.partitions.iter().map(|partition| &partition.stopped).chain([&here.stopped]);
+                local.partitions.iter().map(|partition| &partition.stopped).chain([&local.stopped]);
             if let Some(reason) = reasons.find(|reason| !reason.is_empty()) {
-                return Next::Refuse(format!("has stopped: {reason}"));
+                return TopicStep::Refuse(format!("has stopped: {reason}"));
             }
-            match (here.state(), there.state(), is_claimed) {
-                (Copying, Open, _) => lag(here, there).map_or(Next::Prepare(Closing), Next::CatchUp),
-                (Copying, ..) => Next::Prepare(Closing),
-                (_, Returning, true) => shortfall(here, there).map_or(Next::Open, Next::Wait),
-                _ => Next::CloseThere,
+            match (local.state(), remote.state(), is_claimed) {
+                (Copying, Open, _) => {
+                    lag(local, remote).map_or(TopicStep::Prepare(Closing), TopicStep::CatchUp)
+                }
+                (Copying, ..) => TopicStep::Prepare(Closing),
+                (_, Returning, true) => shortfall(local, remote).map_or(TopicStep::Open, TopicStep::Wait),
+                _ => TopicStep::CloseRemote,
             }
         }
     }
 }
 
 /// Plans the return of a replaced primary. `is_ordered`: the operator has named the topics.
-pub(super) fn rejoin(pairs: &[Pair], is_ordered: bool) -> Plan {
+pub(super) fn rejoin(pairs: &[TopicPair], is_ordered: bool) -> Plan {
     // One topic is enough, because one that was created on both sides meanwhile was promoted on neither.
     let was_replaced = pairs.iter().any(|pair| {
-        pair.here.as_ref().zip(pair.there.as_ref()).is_some_and(|(here, there)| {
-            !pulls(here) && there.state() == Open && there.promoted && !here.promoted
+        pair.local.as_ref().zip(pair.remote.as_ref()).is_some_and(|(local, remote)| {
+            !pulls(local) && remote.state() == Open && remote.promoted && !local.promoted
         })
     });
     combine(pairs, |pair| {
-        let (Some(here), Some(there)) = (&pair.here, &pair.there) else { return Next::Skip };
-        match (here.state(), there.state()) {
-            (Copying, Open) if there.promoted => Next::EndPromotion,
-            (Copying, Open) => Next::Done,
-            (Open, Open) if !is_ordered && here.promoted && !there.promoted => Next::Refuse(
+        let (Some(local), Some(remote)) = (&pair.local, &pair.remote) else { return TopicStep::Skip };
+        match (local.state(), remote.state()) {
+            (Copying, Open) if remote.promoted => TopicStep::EndPromotion,
+            (Copying, Open) => TopicStep::Done,
+            (Open, Open) if !is_ordered && local.promoted && !remote.promoted => TopicStep::Refuse(
                 "was promoted on this cluster; run the command on the other one, or name the topics whose newest \
                  records this cluster is to give up"
                     .to_owned(),
             ),
-            (Open, Open) if !is_ordered && (here.promoted || !was_replaced) => Next::Refuse(
+            (Open, Open) if !is_ordered && (local.promoted || !was_replaced) => TopicStep::Refuse(
                 "is open on both clusters, and was promoted on both or on neither; on the one that was replaced, \
                  name the topics whose newest records it is to give up"
                     .to_owned(),
             ),
             // A copy cannot give partitions up, and these would have nothing to follow.
-            (Open, Open) if here.partitions.len() > there.partitions.len() => Next::Refuse(format!(
+            (Open, Open) if local.partitions.len() > remote.partitions.len() => TopicStep::Refuse(format!(
                 "has {} partitions here and {} on the other cluster; add the missing ones there first",
-                here.partitions.len(),
-                there.partitions.len()
+                local.partitions.len(),
+                remote.partitions.len()
             )),
             // Its transactions must end before it copies.
-            (Open, Open) => Next::Prepare(Returning),
-            (Closing | Returning, Open) => Next::Follow,
-            (_, Copying) if !is_ordered && pairs.iter().any(is_open_there) => Next::Skip,
-            (_, state) => Next::Refuse(format!(
+            (Open, Open) => TopicStep::Prepare(Returning),
+            (Closing | Returning, Open) => TopicStep::Follow,
+            (_, Copying) if !is_ordered && pairs.iter().any(is_open_remotely) => TopicStep::Skip,
+            (_, state) => TopicStep::Refuse(format!(
                 "is {} on the other cluster, not open; rejoin only after `strandline mirror promote` there",
                 super::LinkState::parse(state)
             )),
@@ -186,13 +190,13 @@ pub(super) fn promote<'a>(topics: impl Iterator<Item = &'a LinkTopicInfo>) -> Ve
     closed.map(|topic| MirrorStep { ends: ends(topic), promoted: true, ..step(topic, Open) }).collect()
 }
 
-fn combine(pairs: &[Pair], next: impl Fn(&Pair) -> Next) -> Plan {
+fn combine(pairs: &[TopicPair], next: impl Fn(&TopicPair) -> TopicStep) -> Plan {
     let all: Vec<_> = pairs.iter().map(|pair| (next(pair), pair)).collect();
     let Some((lowest, first)) = all.iter().min_by_key(|(next, _)| next) else {
         return Plan::Done(Vec::new());
     };
     let due = all.iter().filter(|(next, _)| next == lowest).map(|(_, pair)| *pair);
-    let both = due.clone().filter_map(|pair| pair.here.as_ref().zip(pair.there.as_ref()));
+    let both = due.clone().filter_map(|pair| pair.local.as_ref().zip(pair.remote.as_ref()));
     let follow = |own: &LinkTopicInfo, other: &LinkTopicInfo| MirrorStep {
         topic_id_there: other.topic_id.clone(),
         ends: handed_over(own, other),
@@ -200,25 +204,29 @@ fn combine(pairs: &[Pair], next: impl Fn(&Pair) -> Next) -> Plan {
     };
     let about = |text: &str| format!("topic '{}' {text}", first.name);
     match lowest {
-        Next::Refuse(reason) => Plan::Refuse(about(reason)),
-        Next::CatchUp(reason) | Next::Wait(reason) => Plan::Wait(about(reason)),
-        Next::Follow => Plan::Here(both.map(|(here, there)| follow(here, there)).collect()),
-        Next::Release => Plan::There(both.map(|(here, there)| follow(there, here)).collect(), Claims::new()),
-        Next::Prepare(state) => Plan::Here(both.map(|(here, _)| step(here, *state)).collect()),
-        Next::CloseThere => {
-            let close = |(here, there): (&LinkTopicInfo, &LinkTopicInfo)| {
+        TopicStep::Refuse(reason) => Plan::Refuse(about(reason)),
+        TopicStep::CatchUp(reason) | TopicStep::Wait(reason) => Plan::Wait(about(reason)),
+        TopicStep::Follow => Plan::Local(both.map(|(local, remote)| follow(local, remote)).collect()),
+        TopicStep::Release => {
+            Plan::Remote(both.map(|(local, remote)| follow(remote, local)).collect(), Claims::new())
+        }
+        TopicStep::Prepare(state) => Plan::Local(both.map(|(local, _)| step(local, *state)).collect()),
+        TopicStep::CloseRemote => {
+            let close = |(local, remote): (&LinkTopicInfo, &LinkTopicInfo)| {
                 (
-                    step(there, if pulls(there) { Copying } else { Returning }),
-                    (here.name.clone(), here.version),
+                    step(remote, if pulls(remote) { Copying } else { Returning }),
+                    (local.name.clone(), local.version),
                 )
             };
             let (steps, claims) = both.map(close).unzip();
-            Plan::There(steps, claims)
+            Plan::Remote(steps, claims)
         }
-        Next::Open => Plan::Open(both.map(|(here, _)| open(here)).collect()),
-        Next::EndPromotion => Plan::There(both.map(|(_, there)| step(there, Open)).collect(), Claims::new()),
-        Next::Done => Plan::Done(due.map(|pair| pair.name.clone()).collect()),
-        Next::Skip => Plan::Done(Vec::new()),
+        TopicStep::Open => Plan::Open(both.map(|(local, _)| open(local)).collect()),
+        TopicStep::EndPromotion => {
+            Plan::Remote(both.map(|(_, remote)| step(remote, Open)).collect(), Claims::new())
+        }
+        TopicStep::Done => Plan::Done(due.map(|pair| pair.name.clone()).collect()),
+        TopicStep::Skip => Plan::Done(Vec::new()),
     }
 }
 
@@ -231,10 +239,10 @@ pub(super) fn step(topic: &LinkTopicInfo, state: LinkTopicState) -> MirrorStep {
     }
 }
 
-fn open(here: &LinkTopicInfo) -> MirrorStep {
+fn open(local: &LinkTopicInfo) -> MirrorStep {
     // The ends of a copy count only in the epochs in which they were read.
-    let epochs = here.partitions.iter().filter(|_| pulls(here)).map(|partition| partition.leader_epoch);
-    MirrorStep { ends: ends(here), leader_epochs: epochs.collect(), ..step(here, Open) }
+    let epochs = local.partitions.iter().filter(|_| pulls(local)).map(|partition| partition.leader_epoch);
+    MirrorStep { ends: ends(local), leader_epochs: epochs.collect(), ..step(local, Open) }
 }
 
 fn ends(topic: &LinkTopicInfo) -> Vec<i64> {
@@ -245,8 +253,8 @@ fn pulls(topic: &LinkTopicInfo) -> bool {
     matches!(topic.state(), Copying | Closing)
 }
 
-fn is_open_there(pair: &Pair) -> bool {
-    pair.there.as_ref().is_some_and(|there| there.state() == Open)
+fn is_open_remotely(pair: &TopicPair) -> bool {
+    pair.remote.as_ref().is_some_and(|remote| remote.state() == Open)
 }
 
 /// Returns the offsets below which the open side has the records of `own`. Only a switch proves that.
@@ -258,8 +266,8 @@ fn handed_over(own: &LinkTopicInfo, open: &LinkTopicInfo) -> Vec<i64> {
 }
 
 /// Says why the copy is too far behind to close the topic there.
-fn lag(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
-    first_obstacle(here, there, |own, other| match own.behind_ms {
+fn lag(local: &LinkTopicInfo, remote: &LinkTopicInfo) -> Option<String> {
+    first_obstacle(local, remote, |own, other| match own.behind_ms {
         // The records behind an open transaction come only when the closing has aborted it.
         _ if other.stable_end.is_some_and(|stable_end| own.log_end >= stable_end) => None,
         Some(behind_ms) if behind_ms <= CLOSE_WITHIN_MS => None,
@@ -269,8 +277,8 @@ fn lag(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
 }
 
 /// Says why the copy is not known to have every record.
-fn shortfall(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
-    first_obstacle(here, there, |own, other| {
+fn shortfall(local: &LinkTopicInfo, remote: &LinkTopicInfo) -> Option<String> {
+    first_obstacle(local, remote, |own, other| {
         if !other.settled {
             Some("has records there that are not acknowledged yet".to_owned())
         } else if own.log_end != other.log_end {
@@ -282,16 +290,16 @@ fn shortfall(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
 }
 
 fn first_obstacle(
-    here: &LinkTopicInfo,
-    there: &LinkTopicInfo,
+    local: &LinkTopicInfo,
+    remote: &LinkTopicInfo,
     check: impl Fn(&LinkPartitionInfo, &LinkPartitionInfo) -> Option<String>,
 ) -> Option<String> {
-    let own = here.partitions.len();
-    let other = there.partitions.len();
+    let own = local.partitions.len();
+    let other = remote.partitions.len();
     if own != other {
         return Some(format!("has {own} partitions here and {other} there"));
     }
-    here.partitions.iter().zip(&there.partitions).find_map(|(own, other)| {
+    local.partitions.iter().zip(&remote.partitions).find_map(|(own, other)| {
         let obstacle = match (own.leader, other.leader) {
             (None, _) => "has no leader here".to_owned(),
             (_, None) => "has no leader there".to_owned(),

@@ -1,7 +1,7 @@
 //! The conditions of a switch beyond the states and ends of topics: it closes the primary only if nothing is lacking for
 //! good, aborts transactions only by order, and opens the mirror only after another comparison.
 
-use super::plan::{self, Pair, Plan};
+use super::plan::{self, Plan, TopicPair};
 use super::{Clusters, Progress, of_other};
 use crate::error::{Reason, Result};
 use crate::links::{Lack, LackKind, Links, rejected};
@@ -73,9 +73,9 @@ impl Clusters<'_> {
             if !options.topics.is_empty() {
                 return Ok(all);
             }
-            let listed = self.there.0.mirror(&self.there.1).await;
-            let (_, there) = listed.map_err(|error| of_other(error).with_possible_effect())?;
-            let open = there.topics.into_iter().filter(|topic| topic.state() == Open);
+            let listed = self.remote.0.mirror(&self.remote.1).await;
+            let (_, remote) = listed.map_err(|error| of_other(error).with_possible_effect())?;
+            let open = remote.topics.into_iter().filter(|topic| topic.state() == Open);
             // A switched topic is open there again only after somebody else's switch, which this one must not undo.
             self.topics =
                 open.map(|topic| topic.name).filter(|name| all.topics.binary_search(name).is_err()).collect();
@@ -91,7 +91,7 @@ impl Clusters<'_> {
     pub(super) fn guard<'b>(
         &'b self,
         plan: Plan,
-        pairs: &'b [Pair],
+        pairs: &'b [TopicPair],
         progress: &'b mut Progress,
     ) -> BoxFuture<'b, Result<Plan>> {
         Box::pin(async move {
@@ -99,11 +99,11 @@ impl Clusters<'_> {
             let sets =
                 |steps: &[MirrorStep], state: LinkTopicState| steps.iter().any(|step| step.state() == state);
             let closes = match &plan {
-                Plan::Here(steps) => sets(steps, Closing),
-                Plan::There(steps, _) => sets(steps, Returning),
+                Plan::Local(steps) => sets(steps, Closing),
+                Plan::Remote(steps, _) => sets(steps, Returning),
                 _ => false,
             };
-            let instead = if closes && !progress.is_compared && !pairs.iter().any(Pair::is_closed) {
+            let instead = if closes && !progress.is_compared && !pairs.iter().any(TopicPair::is_closed) {
                 let refusal = self.lasting_lacks(options, pairs).await?;
                 progress.is_compared = true;
                 Some(
@@ -112,11 +112,11 @@ impl Clusters<'_> {
                 )
             } else if matches!(plan, Plan::Wait(_))
                 && !progress.has_asked_for_copies
-                && pairs.iter().any(|pair| pair.here.is_none())
-                && !pairs.iter().any(Pair::is_closed)
+                && pairs.iter().any(|pair| pair.local.is_none())
+                && !pairs.iter().any(TopicPair::is_closed)
             {
                 let matters = |lack: &Lack| !lack.there && lack.kind == LackKind::Topic;
-                let refusal = lacks(&self.here, options, LACKS_WAIT.min(options.timeout), matters).await?;
+                let refusal = lacks(&self.local, options, LACKS_WAIT.min(options.timeout), matters).await?;
                 progress.has_asked_for_copies = true;
                 refusal.map(Plan::Refuse)
             } else if closes {
@@ -126,46 +126,46 @@ impl Clusters<'_> {
                 let matters = |lack: &Lack| {
                     matches!(lack.kind, LackKind::State | LackKind::Offsets | LackKind::Unknown)
                 };
-                lacks(&self.here, options, Duration::ZERO, matters).await?.map(Plan::Wait)
+                lacks(&self.local, options, Duration::ZERO, matters).await?.map(Plan::Wait)
             } else {
                 None
             };
             if let Some(Plan::Refuse(_)) = instead {
                 let prepared = pairs.iter().filter(|pair| pair.is_in(Closing, Open));
                 let steps =
-                    prepared.filter_map(|pair| Some(plan::step(pair.here.as_ref()?, Copying))).collect();
-                self.here.0.step(&self.here.1, steps).await?;
+                    prepared.filter_map(|pair| Some(plan::step(pair.local.as_ref()?, Copying))).collect();
+                self.local.0.step(&self.local.1, steps).await?;
             }
             Ok(instead.unwrap_or(plan))
         })
     }
 
     /// Names the lacks that closing the primary would not end. Only the primary knows the topics that it does not offer.
-    async fn lasting_lacks(&self, options: &Switch, pairs: &[Pair]) -> Result<Option<String>> {
+    async fn lasting_lacks(&self, options: &Switch, pairs: &[TopicPair]) -> Result<Option<String>> {
         fn lasts(lack: &Lack) -> bool {
             !lack.there && !matches!(lack.kind, LackKind::Records | LackKind::Missed)
         }
         // An open transaction holds the offsets of groups back, as may a topic outside the switch. Closing ends both.
         let is_held = !options.topics.is_empty()
-            || pairs.iter().flat_map(|pair| &pair.there).any(|there| !there.open_transactions.is_empty());
+            || pairs.iter().flat_map(|pair| &pair.remote).any(|remote| !remote.open_transactions.is_empty());
         let matters: fn(&Lack) -> bool =
             if is_held { |lack| lasts(lack) && lack.kind != LackKind::Offsets } else { lasts };
         let wait = LACKS_WAIT.min(options.timeout);
-        match lacks(&self.here, options, wait, matters).await? {
-            None => {
-                lacks(&self.there, options, wait, |lack| lack.kind == LackKind::Topic).await.map_err(of_other)
-            }
+        match lacks(&self.local, options, wait, matters).await? {
+            None => lacks(&self.remote, options, wait, |lack| lack.kind == LackKind::Topic)
+                .await
+                .map_err(of_other),
             found => Ok(found),
         }
     }
 }
 
 /// Notes the transactions that closing the primary aborts, or returns the reason not to close it.
-fn spare_transactions(options: &Switch, pairs: &[Pair], progress: &mut Progress) -> Option<Plan> {
-    let topics = pairs.iter().filter_map(|pair| pair.there.as_ref()).filter(|there| there.state() == Open);
+fn spare_transactions(options: &Switch, pairs: &[TopicPair], progress: &mut Progress) -> Option<Plan> {
+    let topics = pairs.iter().filter_map(|pair| pair.remote.as_ref()).filter(|remote| remote.state() == Open);
     let mut topics = topics.peekable();
     topics.peek()?;
-    let open: BTreeSet<_> = topics.flat_map(|there| there.open_transactions.iter().cloned()).collect();
+    let open: BTreeSet<_> = topics.flat_map(|remote| remote.open_transactions.iter().cloned()).collect();
     if open.is_empty() || options.abort_transactions {
         progress.aborted = open.into_iter().collect();
         return None;
@@ -207,12 +207,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn open_transactions_are_named_and_aborted_only_by_order() {
-        let there = LinkTopicInfo {
+        let remote = LinkTopicInfo {
             state: Open.into(),
             open_transactions: vec!["sink-0".into()],
             ..Default::default()
         };
-        let pairs = [Pair { name: "orders".into(), here: None, there: Some(there) }];
+        let pairs = [TopicPair { name: "orders".into(), local: None, remote: Some(remote) }];
         let mut options = Switch::default();
         let mut progress = Progress::default();
         assert!(matches!(spare_transactions(&options, &pairs, &mut progress), Some(Plan::Wait(_))));

@@ -1,6 +1,6 @@
 //! Runs the plans against a model of two clusters with one topic.
 
-use super::plan::{self, Claims, Pair, Plan};
+use super::plan::{self, Claims, Plan, TopicPair};
 use std::collections::BTreeSet;
 use strandline_wire::v1::LinkTopicState::{self, Closing, Copying, Open, Returning};
 use strandline_wire::v1::{LinkPartitionInfo, LinkTopicInfo, MirrorStep};
@@ -20,8 +20,8 @@ fn topic(state: LinkTopicState, version: u64, end: i64) -> LinkTopicInfo {
     LinkTopicInfo { name, state: state.into(), version, partitions, ..Default::default() }
 }
 
-fn pair(here: LinkTopicInfo, there: LinkTopicInfo) -> Vec<Pair> {
-    vec![Pair { name: here.name.clone(), here: Some(here), there: Some(there) }]
+fn pair(local: LinkTopicInfo, remote: LinkTopicInfo) -> Vec<TopicPair> {
+    vec![TopicPair { name: local.name.clone(), local: Some(local), remote: Some(remote) }]
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,8 +67,8 @@ impl World {
             Plan::Done(_) => switch.has_ended = true,
             Plan::Refuse(reason) => panic!("{reason}: {self:?}"),
             Plan::Wait(_) => {}
-            Plan::Here(steps) | Plan::Open(steps) => switch.request = send(own, &steps, None),
-            Plan::There(steps, claims) => switch.request = send(other, &steps, claims.into_values().next()),
+            Plan::Local(steps) | Plan::Open(steps) => switch.request = send(own, &steps, None),
+            Plan::Remote(steps, claims) => switch.request = send(other, &steps, claims.into_values().next()),
         }
         self
     }
@@ -113,21 +113,21 @@ fn opposite_switches_never_open_both_sides_or_lose_a_record_and_either_can_be_re
 
 #[test]
 fn a_switch_closes_nothing_while_the_copy_is_far_behind_or_has_stopped() {
-    let mut here = topic(Copying, 1, 0);
-    here.partitions[0].behind_ms = Some(60_000);
-    let planned = plan::switch(&pair(here.clone(), topic(Open, 1, 9)), &Claims::new());
+    let mut local = topic(Copying, 1, 0);
+    local.partitions[0].behind_ms = Some(60_000);
+    let planned = plan::switch(&pair(local.clone(), topic(Open, 1, 9)), &Claims::new());
     assert_eq!(planned, Plan::Wait("topic 'orders' is not ready: partition 0 is 60 s behind".to_owned()));
-    here.partitions[0].stopped = "damaged".to_owned();
-    let planned = plan::switch(&pair(here, topic(Open, 1, 9)), &Claims::new());
+    local.partitions[0].stopped = "damaged".to_owned();
+    let planned = plan::switch(&pair(local, topic(Open, 1, 9)), &Claims::new());
     assert_eq!(planned, Plan::Refuse("topic 'orders' has stopped: damaged".to_owned()));
 }
 
 #[test]
 fn a_switch_waits_for_records_that_are_not_acknowledged_there() {
-    let mut there = topic(Returning, 2, 9);
-    there.partitions[0].settled = false;
+    let mut remote = topic(Returning, 2, 9);
+    remote.partitions[0].settled = false;
     let claims = Claims::from([("orders".to_owned(), 2)]);
-    assert!(matches!(plan::switch(&pair(topic(Closing, 2, 9), there), &claims), Plan::Wait(_)));
+    assert!(matches!(plan::switch(&pair(topic(Closing, 2, 9), remote), &claims), Plan::Wait(_)));
 }
 
 #[test]
@@ -146,14 +146,14 @@ fn only_the_replaced_cluster_rejoins_unless_the_topics_are_named() {
         topic.partitions[0].opened_at = Some(if promoted { 3 } else { 7 });
         topic
     };
-    let sides = |here, there| pair(open(here), open(there));
-    assert!(matches!(plan::rejoin(&sides(false, true), false), Plan::Here(_)));
-    for (here, there) in [(true, false), (true, true), (false, false)] {
-        assert!(matches!(plan::rejoin(&sides(here, there), false), Plan::Refuse(_)), "{here} {there}");
-        assert!(matches!(plan::rejoin(&sides(here, there), true), Plan::Here(_)), "{here} {there}");
+    let sides = |local, remote| pair(open(local), open(remote));
+    assert!(matches!(plan::rejoin(&sides(false, true), false), Plan::Local(_)));
+    for (local, remote) in [(true, false), (true, true), (false, false)] {
+        assert!(matches!(plan::rejoin(&sides(local, remote), false), Plan::Refuse(_)), "{local} {remote}");
+        assert!(matches!(plan::rejoin(&sides(local, remote), true), Plan::Local(_)), "{local} {remote}");
     }
     let with_new_topic = [sides(false, false), sides(false, true)].concat();
-    assert!(matches!(plan::rejoin(&with_new_topic, false), Plan::Here(steps) if steps.len() == 2));
+    assert!(matches!(plan::rejoin(&with_new_topic, false), Plan::Local(steps) if steps.len() == 2));
     assert!(matches!(plan::rejoin(&pair(open(false), topic(Copying, 1, 7)), false), Plan::Refuse(_)));
 }
 
@@ -163,26 +163,27 @@ fn a_rejoin_ends_the_promotion() {
     assert!(plan::promote([&copy].into_iter())[0].promoted);
     let promoted = LinkTopicInfo { promoted: true, ..topic(Open, 2, 7) };
     let planned = plan::rejoin(&pair(copy.clone(), promoted), false);
-    assert!(matches!(planned, Plan::There(steps, _) if steps[0].state() == Open && !steps[0].promoted));
+    assert!(matches!(planned, Plan::Remote(steps, _) if steps[0].state() == Open && !steps[0].promoted));
     assert!(matches!(plan::rejoin(&pair(copy, topic(Open, 3, 7)), false), Plan::Done(_)));
 }
 
 #[test]
 fn only_a_switch_hands_records_over() {
-    for (here, there, expected) in [(false, false, vec![9_i64]), (true, false, vec![]), (false, true, vec![])]
+    for (local, remote, expected) in
+        [(false, false, vec![9_i64]), (true, false, vec![]), (false, true, vec![])]
     {
-        let mut open = LinkTopicInfo { promoted: here, ..topic(Open, 3, 12) };
+        let mut open = LinkTopicInfo { promoted: local, ..topic(Open, 3, 12) };
         open.partitions[0].opened_at = Some(9);
-        let closed = LinkTopicInfo { promoted: there, ..topic(Returning, 2, 9) };
+        let closed = LinkTopicInfo { promoted: remote, ..topic(Returning, 2, 9) };
         let planned = plan::switch(&pair(open, closed), &Claims::new());
-        assert!(matches!(&planned, Plan::There(steps, _) if steps[0].ends == expected), "{planned:?}");
+        assert!(matches!(&planned, Plan::Remote(steps, _) if steps[0].ends == expected), "{planned:?}");
     }
 }
 
 #[test]
 fn an_old_transaction_does_not_count_as_lag() {
-    let mut here = topic(Copying, 1, 4);
-    let mut there = topic(Open, 1, 9);
-    (here.partitions[0].behind_ms, there.partitions[0].stable_end) = (Some(60_000), Some(4));
-    assert!(matches!(plan::switch(&pair(here, there), &Claims::new()), Plan::Here(_)));
+    let mut local = topic(Copying, 1, 4);
+    let mut remote = topic(Open, 1, 9);
+    (local.partitions[0].behind_ms, remote.partitions[0].stable_end) = (Some(60_000), Some(4));
+    assert!(matches!(plan::switch(&pair(local, remote), &Claims::new()), Plan::Local(_)));
 }

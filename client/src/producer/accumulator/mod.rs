@@ -13,7 +13,7 @@
 //! - `lingering` holds every open batch, ordered by deadline (all batches linger equally long).
 
 use super::delivery::{BatchDelivery, DeliveryHandle};
-use super::partitioner::Sticky;
+use super::partitioner::StickyPartitioner;
 use crate::metadata::TopicDescription;
 use crate::record_ref::RecordRef;
 use rand::rngs::StdRng;
@@ -85,7 +85,7 @@ struct Topic {
     partitions: usize,
     /// Partitions with a leader, ascending; all partitions if none has one.
     available: Vec<i32>,
-    sticky: Sticky,
+    sticky: StickyPartitioner,
     /// The topic's maximum batch size.
     max_message_bytes: usize,
 }
@@ -184,7 +184,7 @@ impl Accumulator {
             slots: Vec::new(),
             partitions: 0,
             available: Vec::new(),
-            sticky: Sticky::new(),
+            sticky: StickyPartitioner::new(),
             max_message_bytes,
         });
         topic.max_message_bytes = max_message_bytes;

@@ -10,7 +10,7 @@
 
 use super::Sender;
 use crate::error::Error;
-use crate::producer::exchange::Answer;
+use crate::producer::exchange::BatchResponse;
 use crate::producer::window::Verdict;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Sender {
         let error = Error::indeterminate("the runtime ended before the broker responded");
         for stream in std::mem::take(&mut self.streams).into_values() {
             for sent in stream.into_outstanding().iter().flatten() {
-                self.settle(sent, Answer::Lost(&error), now);
+                self.settle(sent, BatchResponse::Lost(&error), now);
             }
         }
         let mut last = Sender::new(client, self.shared.clone(), self.options.clone());

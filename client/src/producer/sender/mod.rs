@@ -3,7 +3,7 @@
 //! or a deadline arrives.
 //!
 //! There is one long-lived Produce stream for each broker ([`crate::stream`]), on which the batches of a
-//! partition travel in order. When a stream ends, the outcome of every unanswered batch on it is unknown. The
+//! partition travel in order. When a stream ends, the outcome of every batch in flight on it is unknown. The
 //! batch windows send those batches again with the same sequence numbers, to whichever broker leads the
 //! partition by then.
 
@@ -18,8 +18,8 @@ use super::Acks;
 use super::accumulator::{PendingBatch, Slot};
 use super::delivery::{BatchDelivery, BatchReceipt};
 use super::exchange::{Produce, ended_unacknowledged, expired, too_large};
-use super::shared::Shared;
-use super::transaction::Link;
+use super::shared::SharedState;
+use super::transaction::TransactionState;
 use super::window::{Identity, Verdict, Window};
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -54,7 +54,7 @@ pub(super) struct SenderOptions {
     pub(super) max_request_bytes: usize,
     pub(super) delivery_timeout: Duration,
     /// Set for a transactional producer.
-    pub(super) transaction: Option<Arc<Link>>,
+    pub(super) transaction: Option<Arc<TransactionState>>,
 }
 
 /// An encoded batch.
@@ -87,7 +87,7 @@ type Event = stream::Event<Produce>;
 
 pub(super) struct Sender {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     options: SenderOptions,
     /// Indexed by slot.
     queues: Vec<PartitionQueue>,
@@ -112,7 +112,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(client: Client, shared: Arc<Shared>, options: SenderOptions) -> Self {
+    pub(super) fn new(client: Client, shared: Arc<SharedState>, options: SenderOptions) -> Self {
         let now = Instant::now();
         let mut metadata = client.inner.metadata_version();
         metadata.mark_unchanged();

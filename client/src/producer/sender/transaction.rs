@@ -8,22 +8,22 @@ impl Sender {
     /// Adopts the identity of the open transaction. Called after batches were taken, because their transaction
     /// cannot end before they are settled. Before that, the identity may still be that of the one before.
     pub(super) fn adopt_transaction(&mut self) {
-        if let Some(link) = &self.options.transaction {
-            self.identity.adopt(link.current.lock().identity);
+        if let Some(state) = &self.options.transaction {
+            self.identity.adopt(state.current.lock().identity);
         }
     }
 
     /// Fails the transaction if a batch has failed or a sequence has a gap, and discards all batches of a failed
     /// transaction. Called before results are reported, so that a commit that waits for them finds the failure.
     pub(super) fn discard_failed_transaction(&mut self) {
-        let Some(link) = self.options.transaction.clone() else { return };
+        let Some(state) = self.options.transaction.clone() else { return };
         // Held to the end, so that no batch of the next transaction is discarded.
-        let mut current = link.current.lock();
+        let mut current = state.current.lock();
         if current.failure.is_none() {
             current.failure = self.first_failure();
         }
         let Some(cause) = &current.failure else { return };
-        let error = Error::aborted(&link.transactional_id, cause);
+        let error = Error::aborted(&state.transactional_id, cause);
         for &slot in &self.active {
             let queue = &mut self.queues[slot];
             (queue.retry_at, queue.last_error) = (None, None);

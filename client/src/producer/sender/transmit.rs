@@ -5,7 +5,7 @@ use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::producer::Acks;
 use crate::producer::accumulator::Slot;
 use crate::producer::delivery::BatchReceipt;
-use crate::producer::exchange::{Answer, SentBatch, ended_unacknowledged, interpret};
+use crate::producer::exchange::{BatchResponse, SentBatch, ended_unacknowledged, interpret};
 use crate::producer::window::{Outcome, Verdict};
 use crate::stream::BrokerStream;
 use crate::types::{id_bytes, millis};
@@ -125,7 +125,7 @@ impl Sender {
                 timeout_ms: millis(inner.options.request_timeout),
                 partitions: Vec::new(),
                 transactional_id: match &self.options.transaction {
-                    Some(link) => link.transactional_id.clone(),
+                    Some(state) => state.transactional_id.clone(),
                     None => String::new(),
                 },
             };
@@ -187,15 +187,15 @@ impl Sender {
     pub(super) fn handle(&mut self, event: Event) {
         let now = Instant::now();
         match event {
-            Event::Answered { ticket: batches, response } => {
+            Event::Responded { ticket: batches, response } => {
                 for (sent, result) in batches.iter().zip(&response.partitions) {
-                    self.settle(sent, Answer::Result(result), now);
+                    self.settle(sent, BatchResponse::Result(result), now);
                 }
             }
             Event::Lost { tickets, error } => {
                 self.refresh.want();
                 for sent in tickets.iter().flatten() {
-                    self.settle(sent, Answer::Lost(&error), now);
+                    self.settle(sent, BatchResponse::Lost(&error), now);
                 }
             }
             Event::Unreachable { address, error } => {
@@ -241,7 +241,7 @@ impl Sender {
     }
 
     /// Applies the outcome of one attempt to send a batch, and decides when its partition sends again.
-    pub(super) fn settle(&mut self, sent: &SentBatch, response: Answer<'_>, now: Instant) {
+    pub(super) fn settle(&mut self, sent: &SentBatch, response: BatchResponse<'_>, now: Instant) {
         if self.options.acks == Acks::None {
             self.shared.accumulator.lock().arrived(sent.number);
             self.shared.settled.notify_waiters();
@@ -278,7 +278,7 @@ impl Sender {
     fn attempt_failed(
         &mut self,
         sent: &SentBatch,
-        response: &Answer<'_>,
+        response: &BatchResponse<'_>,
         outcome: Outcome,
         error: &Error,
         now: Instant,
@@ -301,7 +301,7 @@ impl Sender {
         // A lost stream has doubted its own broker, which may no longer be the leader.
         let may_be_cut_off =
             outcome == Outcome::Unknown || error.code() == Some(ErrorCode::LeaderNotAvailable);
-        if may_be_cut_off && matches!(response, Answer::Result(_)) {
+        if may_be_cut_off && matches!(response, BatchResponse::Result(_)) {
             self.client.inner.doubt_leader(&queue.topic, queue.partition);
         }
         let another_leader_may_help = !matches!(

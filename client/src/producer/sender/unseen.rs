@@ -2,7 +2,7 @@
 
 use super::Batch;
 use crate::error::Error;
-use crate::producer::shared::Shared;
+use crate::producer::shared::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ pub(super) struct UnseenFailures {
 
 impl UnseenFailures {
     /// Counts the records of a failed batch that no longer have a handle.
-    pub(super) fn count(&mut self, batch: &Batch, error: &Error, shared: &Shared) {
+    pub(super) fn count(&mut self, batch: &Batch, error: &Error, shared: &SharedState) {
         // The batch has one reference, and each handle has another.
         let handles = Arc::strong_count(&batch.delivery) - 1;
         let unseen = u64::from(batch.records).saturating_sub(handles as u64);

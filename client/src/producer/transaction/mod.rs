@@ -1,7 +1,7 @@
 //! Transactions: records and group offsets that become visible together or not at all.
 //!
 //! A [`Transaction`] is the application's side. [`session`] takes over the transactional id and ends transactions.
-//! [`Link`] connects both to the producer's background task.
+//! [`TransactionState`] connects both to the producer's background task.
 //!
 //! Invariants
 //! - A commit is requested only after every record and all offsets of the transaction were acknowledged.
@@ -18,8 +18,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::record_ref::RecordRef;
 use crate::types::{OffsetAndMetadata, Record, TopicPartition};
 use parking_lot::Mutex;
+use session::SessionGuard;
 pub(super) use session::TransactionalId;
-use session::Turn;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ pub use strandline_record::TransactionOutcome;
 
 /// The state of the current transaction that the producer's background task needs.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct TransactionState {
     pub(super) transactional_id: String,
     /// Locked before the accumulator.
-    pub(super) current: Mutex<Current>,
+    pub(super) current: Mutex<CurrentTransaction>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Current {
+pub(super) struct CurrentTransaction {
     pub(super) identity: Option<Identity>,
     /// The first reason why the transaction cannot be committed. From then on its batches are discarded.
     pub(super) failure: Option<Error>,
@@ -50,15 +50,15 @@ impl Producer {
     /// * [`ErrorKind::Invalid`]: the producer has no
     ///   [`transactional_id`](crate::ProducerBuilder::transactional_id), or a transaction is open.
     /// * `REJECTED`: the cluster has no transactions yet, because its nodes or its metadata version are too old.
-    /// * The last error if no broker answers in time. The call may be repeated.
+    /// * The last error if no broker responds in time. The call may be repeated.
     pub async fn begin(&self) -> Result<Transaction> {
         if self.inner.shared.closing.load(Ordering::Acquire) {
             return Err(Error::closed("producer"));
         }
-        let mut turn = self.transactional()?.turn().await?;
-        turn.open().await?;
+        let mut guard = self.transactional()?.lock_session().await?;
+        guard.open().await?;
         let has_records = AtomicBool::new(false);
-        Ok(Transaction { turn, producer: self.clone(), has_records, offsets: Mutex::default() })
+        Ok(Transaction { guard, producer: self.clone(), has_records, offsets: Mutex::default() })
     }
 
     /// Waits until this producer has taken over its transactional id. Earlier producers with the id are fenced
@@ -78,7 +78,7 @@ impl Producer {
     /// # Errors
     /// Returns the errors of [`begin`](Self::begin).
     pub async fn last_outcome(&self) -> Result<Option<TransactionOutcome>> {
-        self.transactional()?.turn().await?.last_outcome().await
+        self.transactional()?.lock_session().await?.last_outcome().await
     }
 
     fn transactional(&self) -> Result<&Arc<TransactionalId>> {
@@ -105,7 +105,7 @@ impl Producer {
 /// ```
 #[must_use = "a transaction that is dropped is aborted; call commit"]
 pub struct Transaction {
-    turn: Turn,
+    guard: SessionGuard,
     producer: Producer,
     has_records: AtomicBool,
     /// One entry for each consumer. They are sent with the commit.
@@ -114,7 +114,9 @@ pub struct Transaction {
 
 impl fmt::Debug for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transaction").field("id", &self.turn.id.link.transactional_id).finish_non_exhaustive()
+        f.debug_struct("Transaction")
+            .field("id", &self.guard.id.state.transactional_id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -142,10 +144,10 @@ impl Transaction {
     }
 
     async fn append(&self, record: RecordRef<'_>) -> Result<DeliveryHandle> {
-        if let Some(cause) = self.turn.id.failure() {
-            return Err(Error::aborted(&self.turn.id.link.transactional_id, &cause));
+        if let Some(cause) = self.guard.id.failure() {
+            return Err(Error::aborted(&self.guard.id.state.transactional_id, &cause));
         }
-        let handle = self.producer.append(record).await.inspect_err(|error| self.turn.id.fail(error))?;
+        let handle = self.producer.append(record).await.inspect_err(|error| self.guard.id.fail(error))?;
         self.has_records.store(true, Ordering::Release);
         Ok(handle)
     }
@@ -180,8 +182,8 @@ impl Transaction {
 
     fn add_offsets(&self, offsets: Result<GroupOffsets>) -> Result<()> {
         let added = offsets.and_then(|offsets| offsets.add_to(&mut self.offsets.lock()));
-        added.inspect_err(|error| self.turn.id.fail(error)).map_err(|error| match error.kind() {
-            ErrorKind::Rebalanced => Error::aborted(&self.turn.id.link.transactional_id, &error),
+        added.inspect_err(|error| self.guard.id.fail(error)).map_err(|error| match error.kind() {
+            ErrorKind::Rebalanced => Error::aborted(&self.guard.id.state.transactional_id, &error),
             _ => error,
         })
     }
@@ -198,17 +200,17 @@ impl Transaction {
     ///   reason. The producer can begin the next transaction.
     /// * [`ErrorKind::Fenced`]: another producer has taken over the id; close this one.
     ///   The transaction was aborted, unless [`Error::may_have_happened`].
-    /// * [`ErrorKind::Indeterminate`]: the cluster has not answered. The
+    /// * [`ErrorKind::Indeterminate`]: the cluster has not responded. The
     ///   transaction counts wholly or not at all, and [`Producer::last_outcome`] tells which.
     pub async fn commit(mut self) -> Result<()> {
         let offsets = std::mem::take(&mut *self.offsets.lock());
         self.mark_records();
-        if self.turn.id.failure().is_none() {
+        if self.guard.id.failure().is_none() {
             if offsets.iter().any(|offsets| !offsets.is_empty()) {
-                self.turn.mark_used();
+                self.guard.mark_used();
             }
-            let id = &self.turn.id;
-            let identity = self.turn.identity();
+            let id = &self.guard.id;
+            let identity = self.guard.identity();
             let added = offsets.iter().map(|offsets| id.add_offsets(identity, offsets));
             let added = futures::future::try_join_all(added);
             // The offsets travel beside the last records, which saves a round trip.
@@ -216,7 +218,7 @@ impl Transaction {
                 id.fail(&error);
             }
         }
-        self.turn.commit().await?;
+        self.guard.commit().await?;
         offsets.iter().for_each(GroupOffsets::acknowledged);
         Ok(())
     }
@@ -226,22 +228,22 @@ impl Transaction {
     /// # Errors
     /// The transaction is never committed, whatever the error. Returns
     /// [`ErrorKind::Fenced`] if another producer has taken over the id, and the last
-    /// error if no broker answers within the client's operation time-out.
+    /// error if no broker responds within the client's operation time-out.
     pub async fn abort(mut self) -> Result<()> {
         self.mark_records();
-        self.turn.abort().await
+        self.guard.abort().await
     }
 
     fn mark_records(&mut self) {
         if *self.has_records.get_mut() {
-            self.turn.mark_used();
+            self.guard.mark_used();
         }
     }
 }
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        // Dropping the turn aborts the transaction.
+        // Dropping the guard aborts the transaction.
         self.mark_records();
     }
 }

@@ -7,7 +7,7 @@
 //!     └──────────────── Aborting ◄─────┘ ──► Ready, or Fenced
 //! ```
 //!
-//! The phase changes before each call and stays until the cluster has answered. So a call whose answer is lost, or
+//! The phase changes before each call and stays until the cluster has responded. So a call whose response is lost, or
 //! whose future is dropped, is repeated by whoever has the session next.
 //!
 //! A refused commit is followed by an abort under the same identity. The cluster accepts that only if the transaction
@@ -20,14 +20,14 @@
 //! The group's check of the generation does not cover this: the consumer is a valid member again, and the partition's
 //! new owner processes the same records.
 
-use super::{Current, Link, TransactionOutcome};
+use super::{CurrentTransaction, TransactionOutcome, TransactionState};
 use crate::admin::transactions::service;
-use crate::call::{CallFuture, Effect, answers};
+use crate::call::{CallFuture, Effect, impl_call_response};
 use crate::client::Client;
 use crate::connection::Channel;
 use crate::consumer::GroupOffsets;
 use crate::error::{Error, ErrorCode, Result};
-use crate::producer::shared::Shared;
+use crate::producer::shared::SharedState;
 use crate::producer::window::Identity;
 use crate::types::millis;
 use futures::future::BoxFuture;
@@ -39,7 +39,7 @@ use strandline_wire::v1;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
-responses!(ProducerResponse);
+impl_call_response!(ProducerResponse);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -64,16 +64,16 @@ struct Session {
 
 /// A transactional id in the hands of one producer.
 pub(in crate::producer) struct TransactionalId {
-    pub(in crate::producer) link: Arc<Link>,
+    pub(in crate::producer) state: Arc<TransactionState>,
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     runtime: Handle,
     transaction_timeout: Duration,
     /// Time for which a commit is repeated.
     commit_timeout: Duration,
-    /// Held by a [`Turn`], or by a task that finishes one within the time-outs of its calls.
+    /// Held by a [`SessionGuard`], or by a task that finishes one within the time-outs of its calls.
     session: Arc<tokio::sync::Mutex<Session>>,
-    /// Whether the application has a [`Turn`] or waits for one.
+    /// Whether the application has a [`SessionGuard`] or waits for one.
     is_claimed: AtomicBool,
     /// Address of the node that led the metadata at the last response. Calls to it save a hop.
     metadata_leader: Mutex<Option<Arc<str>>>,
@@ -85,14 +85,14 @@ impl TransactionalId {
     pub(in crate::producer) fn start(
         transactional_id: String,
         client: Client,
-        shared: Arc<Shared>,
+        shared: Arc<SharedState>,
         runtime: Handle,
         transaction_timeout: Duration,
         commit_timeout: Duration,
     ) -> Arc<Self> {
         let session = Session { phase: Phase::Starting, identity: None, outcome: None };
         let id = Arc::new(TransactionalId {
-            link: Arc::new(Link { transactional_id, current: Mutex::default() }),
+            state: Arc::new(TransactionState { transactional_id, current: Mutex::default() }),
             client,
             shared,
             runtime,
@@ -107,17 +107,17 @@ impl TransactionalId {
     }
 
     /// Waits for the session. Fails while the application has it.
-    pub(super) async fn turn(self: &Arc<Self>) -> Result<Turn> {
+    pub(super) async fn lock_session(self: &Arc<Self>) -> Result<SessionGuard> {
         if self.is_claimed.swap(true, Ordering::AcqRel) {
             return Err(Error::invalid(format!(
                 "producer {} has one transaction at a time; commit or abort the open one first",
-                self.link.transactional_id
+                self.state.transactional_id
             )));
         }
         // Created first, so that it gives up the claim if this future is dropped.
-        let mut turn = Turn { id: self.clone(), session: None };
-        turn.session = Some(self.session.clone().lock_owned().await);
-        Ok(turn)
+        let mut guard = SessionGuard { id: self.clone(), session: None };
+        guard.session = Some(self.session.clone().lock_owned().await);
+        Ok(guard)
     }
 
     /// Waits for a task that ends a dropped transaction.
@@ -128,12 +128,12 @@ impl TransactionalId {
     }
 
     pub(super) fn failure(&self) -> Option<Error> {
-        self.link.current.lock().failure.clone()
+        self.state.current.lock().failure.clone()
     }
 
     /// Keeps the open transaction from being committed, and has its batches discarded.
     pub(super) fn fail(&self, cause: &Error) {
-        self.link.current.lock().failure.get_or_insert_with(|| cause.clone());
+        self.state.current.lock().failure.get_or_insert_with(|| cause.clone());
         self.shared.signal();
     }
 
@@ -147,7 +147,7 @@ impl TransactionalId {
                 return Ok(());
             }
             let request = v1::AddTransactionOffsetsRequest {
-                transactional_id: self.link.transactional_id.clone(),
+                transactional_id: self.state.transactional_id.clone(),
                 identity: Some(to_wire(identity)),
                 commit: Some(offsets.request().await?),
             };
@@ -163,7 +163,7 @@ impl TransactionalId {
         self.runtime.spawn(async move {
             if let Err(error) = id.settle(&mut session).await {
                 // The next call of the application tries again, and returns the error.
-                tracing::debug!(transactional_id = id.link.transactional_id, %error, "transaction not settled");
+                tracing::debug!(transactional_id = id.state.transactional_id, %error, "transaction not settled");
             }
         });
     }
@@ -174,7 +174,7 @@ impl TransactionalId {
             loop {
                 match session.phase {
                     Phase::Ready | Phase::Open { .. } => return Ok(()),
-                    Phase::Fenced => return Err(Error::fenced(&self.link.transactional_id)),
+                    Phase::Fenced => return Err(Error::fenced(&self.state.transactional_id)),
                     Phase::Starting => self.take_over(session).await?,
                     Phase::Committing => self.commit(session).await?,
                     Phase::Aborting => self.abort(session).await?,
@@ -186,7 +186,7 @@ impl TransactionalId {
     fn take_over<'a>(&'a self, session: &'a mut Session) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let request = v1::BeginProducerRequest {
-                transactional_id: self.link.transactional_id.clone(),
+                transactional_id: self.state.transactional_id.clone(),
                 transaction_timeout_ms: millis(self.transaction_timeout),
                 current: session.identity.map(to_wire),
             };
@@ -199,7 +199,7 @@ impl TransactionalId {
                     session.phase = Phase::Fenced
                 }
                 Err(error) => {
-                    let id = &self.link.transactional_id;
+                    let id = &self.state.transactional_id;
                     return Err(error
                         .without_effect()
                         .context(format_args!("take over transactional id {id}")));
@@ -235,7 +235,7 @@ impl TransactionalId {
             Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => session.phase = Phase::Fenced,
             Err(error) if is_final(&error) => session.phase = Phase::Starting,
             Err(error) => {
-                let id = &self.link.transactional_id;
+                let id = &self.state.transactional_id;
                 return Err(error.without_effect().context(format_args!("abort the transaction of {id}")));
             }
         }
@@ -250,7 +250,7 @@ impl TransactionalId {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let request = v1::EndTransactionRequest {
-                transactional_id: self.link.transactional_id.clone(),
+                transactional_id: self.state.transactional_id.clone(),
                 identity: session.identity.map(to_wire),
                 commit,
             };
@@ -262,7 +262,7 @@ impl TransactionalId {
         })
     }
 
-    async fn call<T: crate::call::Answer>(
+    async fn call<T: crate::call::CallResponse>(
         &self,
         timeout: Duration,
         call: impl Fn(Channel) -> CallFuture<T> + Sync,
@@ -299,13 +299,13 @@ fn to_wire(identity: Identity) -> v1::ProducerIdentity {
 
 /// The application's exclusive use of the session. Dropping it aborts an open transaction, and leaves an unfinished
 /// end to a background task.
-pub(super) struct Turn {
+pub(super) struct SessionGuard {
     pub(super) id: Arc<TransactionalId>,
-    /// `None` only while the turn is awaited or dropped.
+    /// `None` only while the guard waits for the lock or is dropped.
     session: Option<OwnedMutexGuard<Session>>,
 }
 
-impl Turn {
+impl SessionGuard {
     fn parts(&mut self) -> (&TransactionalId, &mut Session) {
         (&self.id, self.session.as_deref_mut().expect("a turn has the session"))
     }
@@ -330,7 +330,7 @@ impl Turn {
         // Until a commit is requested, the transaction can only be aborted.
         (session.phase, session.outcome) =
             (Phase::Open { is_used: false }, Some(TransactionOutcome::Aborted));
-        *id.link.current.lock() = Current { identity: session.identity, failure: None };
+        *id.state.current.lock() = CurrentTransaction { identity: session.identity, failure: None };
         Ok(())
     }
 
@@ -352,7 +352,7 @@ impl Turn {
             }
         }
         let settled = id.settle(session).await;
-        let name = &id.link.transactional_id;
+        let name = &id.state.transactional_id;
         let cause = id.failure().or(settled.err());
         match (session.outcome, session.phase, cause) {
             (Some(TransactionOutcome::Committed), ..) => Ok(()),
@@ -387,7 +387,7 @@ fn begin_abort(id: &TransactionalId, session: &mut Session) {
     }
 }
 
-impl Drop for Turn {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         if let Some(mut session) = self.session.take() {
             begin_abort(&self.id, &mut session);

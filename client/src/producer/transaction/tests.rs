@@ -127,17 +127,17 @@ async fn a_transaction_that_timed_out_is_aborted_and_never_continued_under_a_new
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_settled_by_asking_again() {
+async fn a_lost_response_is_settled_by_asking_again() {
     let (broker, _server, client) = start();
     let builder = client.producer().transactional_id("p").delivery_timeout(Duration::from_secs(1));
     let producer = builder.build().unwrap();
-    broker.state.lock().transactions.lost_answers = 3;
+    broker.state.lock().transactions.lost_responses = 3;
     with_record(&producer).await.commit().await.unwrap();
 
-    broker.state.lock().transactions.lost_answers = usize::MAX;
+    broker.state.lock().transactions.lost_responses = usize::MAX;
     let error = with_record(&producer).await.commit().await.unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::Indeterminate, "{error}");
-    broker.state.lock().transactions.lost_answers = 0;
+    broker.state.lock().transactions.lost_responses = 0;
     assert_eq!(producer.last_outcome().await.unwrap(), Some(TransactionOutcome::Committed));
     assert_eq!(calls(&broker), ["begin", "end committed", "end committed"]);
 }
@@ -166,10 +166,10 @@ async fn a_fenced_producer_says_so_and_does_not_take_the_id_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fence_after_a_lost_answer_leaves_the_commit_in_doubt() {
+async fn a_fence_after_a_lost_response_leaves_the_commit_in_doubt() {
     let (broker, _server, client) = start();
     let old = producer(&client);
-    broker.state.lock().transactions.lost_answers = usize::MAX;
+    broker.state.lock().transactions.lost_responses = usize::MAX;
     let committing = tokio::spawn(with_record(&old).await.commit());
     broker.until("the commit", |state| state.calls.iter().any(|call| call == "end committed")).await;
     producer(&client).init_transactions().await.unwrap();

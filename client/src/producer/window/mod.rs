@@ -1,5 +1,5 @@
 //! The batches of one partition that are being sent: their order, their sequence numbers, and what each
-//! answer means for them. Pure.
+//! response means for them. Pure.
 //!
 //! ```text
 //!  push ──► Waiting ──take──► Outstanding ──Appended──────────► done
@@ -25,7 +25,7 @@
 //! - Once a batch was reported as indeterminate, nothing is sent after it until its outcome is known. If it
 //!   is not in the log, the broker refuses all later batches, and a later one without a response could not be
 //!   sent again.
-//! - A batch gets a new sequence only if every attempt to send it was answered with a refusal (where KIP-360
+//! - A batch gets a new sequence only if every attempt to send it got a refusal (where KIP-360
 //!   is safe). If a copy were still in flight, the batch could be appended twice.
 
 use std::collections::VecDeque;
@@ -85,7 +85,7 @@ struct Entry<B> {
     sequence: i32,
     attempt: u32,
     outstanding: bool,
-    /// Whether some attempt was never answered. A copy may be in the log or still in flight.
+    /// Whether some attempt never got a response. A copy may be in the log or still in flight.
     uncertain: bool,
 }
 
@@ -340,7 +340,7 @@ impl<B> Window<B> {
         ended
     }
 
-    /// Takes all batches out, when their transaction is aborted. Late answers find no entry, and the next batch
+    /// Takes all batches out, when their transaction is aborted. Late responses find no entry, and the next batch
     /// begins a new sequence.
     pub(crate) fn abandon(&mut self) -> impl Iterator<Item = B> {
         (self.broken, self.identity) = (false, None);

@@ -1,5 +1,5 @@
 //! The window against a model of a broker: random sends, refusals, lost responses, broken connections whose
-//! requests arrive late or never, answers out of order, expired batches and epoch bumps.
+//! requests arrive late or never, responses out of order, expired batches and epoch bumps.
 
 use super::*;
 use proptest::prelude::*;
@@ -65,7 +65,7 @@ enum Action {
     /// The broker refuses the next request for good.
     Reject,
     /// The client receives one of the responses.
-    Answer(prop::sample::Index),
+    Respond(prop::sample::Index),
     Break,
     /// The broker appends a request of a connection that the client has given up.
     ServeLate(prop::sample::Index),
@@ -81,7 +81,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         8 => Just(Action::Serve),
         2 => Just(Action::Refuse),
         1 => Just(Action::Reject),
-        8 => any::<prop::sample::Index>().prop_map(Action::Answer),
+        8 => any::<prop::sample::Index>().prop_map(Action::Respond),
         2 => Just(Action::Break),
         4 => any::<prop::sample::Index>().prop_map(Action::ServeLate),
         1 => (1..4u64).prop_map(Action::Expire),
@@ -171,7 +171,7 @@ impl World {
                     self.responses.push((copy.ticket, outcome));
                 }
             }
-            Action::Answer(which) => {
+            Action::Respond(which) => {
                 if !self.responses.is_empty() {
                     let (ticket, outcome) = self.responses.remove(which.index(self.responses.len()));
                     self.settle(ticket, outcome);
@@ -240,10 +240,14 @@ impl World {
         assert!(log.windows(2).all(|pair| pair[0] < pair[1]), "out of order, or twice: {log:?}");
         assert_eq!(self.verdicts.len() as u64, self.next_batch, "every batch has a verdict");
         for (batch, verdict) in &self.verdicts {
-            let there = log.contains(batch);
+            let is_in_log = log.contains(batch);
             match verdict {
-                Verdict::Appended => assert!(there, "batch {batch} was acknowledged and is not in {log:?}"),
-                Verdict::Failed => assert!(!there, "batch {batch} was reported as failed and is in {log:?}"),
+                Verdict::Appended => {
+                    assert!(is_in_log, "batch {batch} was acknowledged and is not in {log:?}")
+                }
+                Verdict::Failed => {
+                    assert!(!is_in_log, "batch {batch} was reported as failed and is in {log:?}")
+                }
                 Verdict::Indeterminate => {}
             }
         }
@@ -401,7 +405,7 @@ fn after_an_unknown_outcome_a_batch_never_gets_another_sequence() {
 }
 
 #[test]
-fn a_batch_that_expires_unanswered_is_indeterminate_and_one_never_sent_has_failed() {
+fn a_batch_that_expires_without_a_response_is_indeterminate_and_one_never_sent_has_failed() {
     let mut window = Window::new(5, true);
     push(&mut window, &["sent"]);
     let sent = take_all(&mut window);
@@ -443,7 +447,7 @@ fn without_idempotence_an_unknown_outcome_is_final_and_a_refusal_is_retried() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_attempt_is_ignored() {
+fn a_response_to_an_earlier_attempt_is_ignored() {
     let mut window = Window::new(5, true);
     push(&mut window, &["a"]);
     let first = take_all(&mut window)[0].0;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 const MAX_ENTRIES: usize = 1_000;
 const MAX_TEXT_BYTES: usize = 32 << 20;
-/// Time after which the cluster is asked again, because rights can be taken away and schemas removed.
+/// Time after which the cluster is asked again, because permissions can be taken away and schemas removed.
 pub(super) const LIFETIME: Duration = Duration::from_secs(60);
 /// Time for which an unknown id stays unknown. Each question about one makes the node read Raft's index.
 const UNKNOWN_LIFETIME: Duration = Duration::from_secs(1);
@@ -21,10 +21,10 @@ pub(super) enum Key {
     InSubject(String, u32, Uuid),
 }
 
-type Answer = Result<ResolvedSchema, CodecError>;
+type SchemaLookup = Result<ResolvedSchema, CodecError>;
 
 struct Entry {
-    response: Answer,
+    response: SchemaLookup,
     text_bytes: usize,
     expires: Instant,
 }
@@ -36,12 +36,12 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub fn get(&self, key: &Key, now: Instant) -> Option<Answer> {
+    pub fn get(&self, key: &Key, now: Instant) -> Option<SchemaLookup> {
         self.entries.get(key).filter(|entry| now < entry.expires).map(|entry| entry.response.clone())
     }
 
     /// Adds a response, after removing those that expire first until it fits. So unknown ids do not displace schemas.
-    pub fn insert(&mut self, key: Key, response: Answer, text_bytes: usize, now: Instant) {
+    pub fn insert(&mut self, key: Key, response: SchemaLookup, text_bytes: usize, now: Instant) {
         self.remove(&key);
         while self.entries.len() >= MAX_ENTRIES || self.text_bytes + text_bytes > MAX_TEXT_BYTES {
             let first = self.entries.iter().min_by_key(|(_, entry)| entry.expires);
@@ -64,12 +64,12 @@ mod tests {
     use super::*;
     use strandline_schema::{Schema, SchemaType};
 
-    fn known(id: u32) -> Answer {
+    fn known(id: u32) -> SchemaLookup {
         let schema = Schema::parse(SchemaType::Avro, r#""long""#, &[]).unwrap();
         Ok(ResolvedSchema { id, guid: Uuid::nil(), in_default_context: true, schema })
     }
 
-    fn unknown() -> Answer {
+    fn unknown() -> SchemaLookup {
         Err(CodecError::UnknownSchema(String::new()))
     }
 

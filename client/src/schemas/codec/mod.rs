@@ -93,7 +93,7 @@ pub enum CodecError {
     /// The id, guid, subject or version does not exist, or this login may not see it.
     #[error("{0}")]
     UnknownSchema(String),
-    /// The cluster did not answer, or refused the call.
+    /// The cluster did not respond, or refused the call.
     #[error(transparent)]
     Registry(#[from] Error),
     /// The schema cannot be used.

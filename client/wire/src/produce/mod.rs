@@ -84,12 +84,12 @@ pub fn pieces(request: ProduceRequest) -> VecDeque<Bytes> {
 
 /// Bytes that were received and are not decoded yet.
 #[derive(Clone, Debug, Default)]
-struct Received {
+struct ReceiveBuffer {
     frames: VecDeque<Bytes>,
     len: usize,
 }
 
-impl Received {
+impl ReceiveBuffer {
     fn push(&mut self, frame: Bytes) {
         self.len += frame.len();
         if !frame.is_empty() {
@@ -98,7 +98,7 @@ impl Received {
     }
 }
 
-impl Buf for Received {
+impl Buf for ReceiveBuffer {
     fn remaining(&self) -> usize {
         self.len
     }
@@ -147,7 +147,7 @@ impl Buf for Received {
 pub struct RequestDecoder {
     /// Maximum size of a message.
     limit: usize,
-    received: Received,
+    received: ReceiveBuffer,
     /// Length of the message that is being received.
     message: Option<usize>,
 }
@@ -155,7 +155,7 @@ pub struct RequestDecoder {
 impl RequestDecoder {
     /// Creates a decoder that refuses messages of more than `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        RequestDecoder { limit, received: Received::default(), message: None }
+        RequestDecoder { limit, received: ReceiveBuffer::default(), message: None }
     }
 
     /// Adds the next DATA frame. Call this only when [`take`](Self::take) has returned `None`.

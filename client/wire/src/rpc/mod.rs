@@ -12,7 +12,7 @@ pub(crate) mod stubs;
 pub use client::{Call, Transport};
 pub(crate) use client::{call, open};
 #[cfg(feature = "server")]
-pub(crate) use server::{Limits, Once, decode, serve};
+pub(crate) use server::{Limits, OnceHandler, decode, serve};
 
 use bytes::{Buf, Bytes};
 use tonic::Status;

@@ -27,17 +27,17 @@ impl Limits {
 }
 
 /// The handler of one call, in the form that tonic takes.
-pub(crate) struct Once<Q, A>(Option<Handler<Q, A>>);
+pub(crate) struct OnceHandler<Q, A>(Option<Handler<Q, A>>);
 
 type Handler<Q, A> = Box<dyn FnOnce(Request<Q>) -> Call<A> + Send>;
 
-impl<Q, A> Once<Q, A> {
+impl<Q, A> OnceHandler<Q, A> {
     pub fn new(handler: impl FnOnce(Request<Q>) -> Call<A> + Send + 'static) -> Self {
-        Once(Some(Box::new(handler)))
+        OnceHandler(Some(Box::new(handler)))
     }
 }
 
-impl<Q, A> Service<Request<Q>> for Once<Q, A> {
+impl<Q, A> Service<Request<Q>> for OnceHandler<Q, A> {
     type Response = Response<A>;
     type Error = Status;
     type Future = Call<A>;
@@ -55,7 +55,7 @@ impl<Q, A> Service<Request<Q>> for Once<Q, A> {
 #[inline(never)]
 pub(crate) fn serve(
     limits: Limits,
-    handler: Once<Bytes, Outgoing>,
+    handler: OnceHandler<Bytes, Outgoing>,
     request: http::Request<Body>,
 ) -> BoxFuture<http::Response<Body>, Infallible> {
     Box::pin(async move { Ok(limits.server(UnaryCodec).unary(handler, request).await) })

@@ -197,7 +197,7 @@ macro_rules! handler {
 #[cfg(feature = "server")]
 macro_rules! dispatch {
     (unary $handlers:ident.$method:ident, $limits:ident, $request:ident) => {{
-        let handler = $crate::rpc::Once::new(move |request| {
+        let handler = $crate::rpc::OnceHandler::new(move |request| {
             Box::pin(async move {
                 let request = $crate::rpc::decode(request)?;
                 Ok($handlers.$method(request).await?.map($crate::rpc::erase))
@@ -206,8 +206,9 @@ macro_rules! dispatch {
         $crate::rpc::serve($limits, handler, $request)
     }};
     ($streaming:ident $handlers:ident.$method:ident, $limits:ident, $request:ident) => {{
-        let handler =
-            $crate::rpc::Once::new(move |request| Box::pin(async move { $handlers.$method(request).await }));
+        let handler = $crate::rpc::OnceHandler::new(move |request| {
+            Box::pin(async move { $handlers.$method(request).await })
+        });
         let mut server = $limits.server($crate::codec::PreallocatingCodec::default());
         Box::pin(async move { Ok(server.$streaming(handler, $request).await) })
     }};

@@ -4,8 +4,8 @@
 //! of an open object may already have used a name for any value, so a reader cannot begin to describe that name.
 
 use super::rules::Limits;
-use super::{Judge, Place};
-use crate::json_schema::graph::{ArrayShape, Graph, NodeId, ObjectShape, Rest, Shape};
+use super::{Judge, Location};
+use crate::json_schema::graph::{Additional, ArrayShape, Graph, NodeId, ObjectShape, Shape};
 use crate::json_schema::patterns::Pattern;
 use crate::json_schema::shorten;
 
@@ -31,10 +31,10 @@ enum Content {
 }
 
 impl Content {
-    fn of(graph: &Graph, additional: Rest, unevaluated: Option<NodeId>) -> Content {
+    fn of(graph: &Graph, additional: Additional, unevaluated: Option<NodeId>) -> Content {
         match (additional, unevaluated.map(|id| (id, graph.shape(id)))) {
-            (Rest::Schema(id), _) => Content::Covered(id),
-            (Rest::Forbidden, _) | (_, Some((_, Shape::Nothing))) => Content::Closed,
+            (Additional::Schema(id), _) => Content::Covered(id),
+            (Additional::Forbidden, _) | (_, Some((_, Shape::Nothing))) => Content::Closed,
             (_, None | Some((_, Shape::Anything))) => Content::Open,
             (_, Some((id, _))) => Content::Covered(id),
         }
@@ -49,13 +49,13 @@ impl<'a> Judge<'a, '_> {
                 self.removed_property(name, writer, new);
                 continue;
             };
-            self.require(Place::Name("properties", name), writer, reader);
+            self.require(Location::Name("properties", name), writer, reader);
             if new.required.contains(name)
                 && !old.required.contains(name)
                 && !self.reader.nodes[reader].has_default
             {
                 self.refuse(
-                    Place::Name("required", name),
+                    Location::Name("required", name),
                     "REQUIRED_ATTRIBUTE_ADDED",
                     REQUIRED_WITHOUT_DEFAULT,
                 );
@@ -82,35 +82,39 @@ impl<'a> Judge<'a, '_> {
     }
 
     fn removed_property(&mut self, name: &str, writer: NodeId, new: &ObjectShape) {
-        let place = Place::Name("properties", name);
+        let location = Location::Name("properties", name);
         match self.content_for(name, self.reader, new) {
             Content::Open => {}
             Content::Covered(reader) => {
-                if !self.require(place, writer, reader) && self.is_strict() {
+                if !self.require(location, writer, reader) && self.is_strict() {
                     let text =
                         "the reader drops a property, and its schema for other properties does not accept it";
-                    self.refuse(place, "PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
+                    self.refuse(
+                        location,
+                        "PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
+                        text,
+                    );
                 }
             }
             Content::Closed => {
                 if self.is_strict() && !matches!(self.writer.shape(writer), Shape::Nothing) {
                     let text =
                         "the reader's object is closed and lacks this property; keep it as an optional one";
-                    self.refuse(place, "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", text);
+                    self.refuse(location, "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", text);
                 }
             }
         }
     }
 
     fn added_property(&mut self, name: &str, reader: NodeId, is_required: bool, old: &ObjectShape) {
-        let place = Place::Name("properties", name);
+        let location = Location::Name("properties", name);
         let is_missed = is_required && !self.reader.nodes[reader].has_default;
         match self.content_for(name, self.writer, old) {
             Content::Open if matches!(self.reader.shape(reader), Shape::Anything) => return,
             Content::Open => {
                 if is_missed {
                     self.refuse(
-                        place,
+                        location,
                         "REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL",
                         REQUIRED_WITHOUT_DEFAULT,
                     );
@@ -118,7 +122,7 @@ impl<'a> Judge<'a, '_> {
                     let property =
                         if is_required { "REQUIRED_PROPERTY_WITH_DEFAULT" } else { "OPTIONAL_PROPERTY" };
                     self.refuse(
-                        place,
+                        location,
                         format_args!("{property}_ADDED_TO_OPEN_CONTENT_MODEL"),
                         ADDED_TO_OPEN_OBJECT,
                     );
@@ -126,15 +130,19 @@ impl<'a> Judge<'a, '_> {
                 return;
             }
             Content::Covered(writer) => {
-                if !self.require(place, writer, reader) && self.is_strict() {
+                if !self.require(location, writer, reader) && self.is_strict() {
                     let text = "the reader adds a property that does not accept what the writer allows for other properties";
-                    self.refuse(place, "PROPERTY_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
+                    self.refuse(location, "PROPERTY_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
                 }
             }
             Content::Closed => {}
         }
         if is_missed {
-            self.refuse(place, "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL", REQUIRED_WITHOUT_DEFAULT);
+            self.refuse(
+                location,
+                "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL",
+                REQUIRED_WITHOUT_DEFAULT,
+            );
         }
     }
 
@@ -164,7 +172,7 @@ impl<'a> Judge<'a, '_> {
                          whether it covers this property",
                         shorten(text)
                     );
-                    self.refuse(Place::Name("properties", name), "PATTERN_NOT_SUPPORTED", text);
+                    self.refuse(Location::Name("properties", name), "PATTERN_NOT_SUPPORTED", text);
                 }
             }
         }
@@ -184,15 +192,15 @@ impl<'a> Judge<'a, '_> {
                 Some(_) => "DEPENDENCY_ARRAY_CHANGED",
             };
             let text = "together with this property, the reader requires others that the writer may omit";
-            self.refuse(Place::Name("dependencies", name), rule, text);
+            self.refuse(Location::Name("dependencies", name), rule, text);
         }
         for (name, &reader) in &new.dependent_schemas {
-            let place = Place::Name("dependencies", name);
+            let location = Location::Name("dependencies", name);
             if let Some(&writer) = old.dependent_schemas.get(name) {
-                self.require(place, writer, reader);
+                self.require(location, writer, reader);
             } else {
                 self.refuse(
-                    place,
+                    location,
                     "DEPENDENCY_SCHEMA_ADDED",
                     "only the reader has a schema that depends on this property",
                 );
@@ -203,18 +211,18 @@ impl<'a> Judge<'a, '_> {
     pub(super) fn arrays(&mut self, old: &ArrayShape, new: &ArrayShape) {
         self.spend(old.tuple.len() + new.tuple.len());
         match (old.items, new.items) {
-            (Some(writer), Some(reader)) => _ = self.require(Place::Keyword("items"), writer, reader),
+            (Some(writer), Some(reader)) => _ = self.require(Location::Keyword("items"), writer, reader),
             (None, Some(_)) => {
-                self.refuse(Place::Keyword("items"), "SCHEMA_ADDED", "only the reader restricts the items")
+                self.refuse(Location::Keyword("items"), "SCHEMA_ADDED", "only the reader restricts the items")
             }
             (_, None) => {}
         }
         for index in 0..old.tuple.len().max(new.tuple.len()) {
-            let place = Place::Index("items", index);
+            let location = Location::Index("items", index);
             match (old.tuple.get(index), new.tuple.get(index)) {
-                (Some(&writer), Some(&reader)) => _ = self.require(place, writer, reader),
-                (Some(&writer), None) => self.removed_item(place, writer, new),
-                (None, Some(&reader)) => self.added_item(place, reader, old),
+                (Some(&writer), Some(&reader)) => _ = self.require(location, writer, reader),
+                (Some(&writer), None) => self.removed_item(location, writer, new),
+                (None, Some(&reader)) => self.added_item(location, reader, old),
                 (None, None) => {}
             }
         }
@@ -224,58 +232,60 @@ impl<'a> Judge<'a, '_> {
         self.range(CONTAINS_COUNT, &old.contains, &new.contains);
         if new.is_unique && !old.is_unique {
             self.refuse(
-                Place::Keyword("uniqueItems"),
+                Location::Keyword("uniqueItems"),
                 "UNIQUE_ITEMS_ADDED",
                 "only the reader demands unique items",
             );
         }
     }
 
-    fn removed_item(&mut self, place: Place<'_>, writer: NodeId, new: &ArrayShape) {
+    fn removed_item(&mut self, location: Location<'_>, writer: NodeId, new: &ArrayShape) {
         match Content::of(self.reader, new.additional, new.unevaluated) {
-            Content::Covered(reader) if !self.require(place, writer, reader) => {
+            Content::Covered(reader) if !self.require(location, writer, reader) => {
                 let text = "the reader drops an item, and its schema for further items does not accept it";
-                self.refuse(place, "ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
+                self.refuse(location, "ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
             }
             Content::Closed if !matches!(self.writer.shape(writer), Shape::Nothing) => {
                 let text = "the reader's array is closed and lacks this item";
-                self.refuse(place, "ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", text);
+                self.refuse(location, "ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", text);
             }
             _ => {}
         }
     }
 
-    fn added_item(&mut self, place: Place<'_>, reader: NodeId, old: &ArrayShape) {
+    fn added_item(&mut self, location: Location<'_>, reader: NodeId, old: &ArrayShape) {
         match Content::of(self.writer, old.additional, old.unevaluated) {
-            Content::Covered(writer) if !self.require(place, writer, reader) => {
+            Content::Covered(writer) if !self.require(location, writer, reader) => {
                 let text =
                     "the reader adds an item that does not accept what the writer allows for further items";
-                self.refuse(place, "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
+                self.refuse(location, "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", text);
             }
             Content::Open if !matches!(self.reader.shape(reader), Shape::Anything) => {
                 let text =
                     "the reader adds an item to an open array, where the writer may have put any value";
-                self.refuse(place, "ITEM_ADDED_TO_OPEN_CONTENT_MODEL", text);
+                self.refuse(location, "ITEM_ADDED_TO_OPEN_CONTENT_MODEL", text);
             }
             _ => {}
         }
     }
 
     /// Compares the rules for further properties or items. Unless `is_strict`, the reader may begin to restrict them.
-    fn rest(&mut self, (keyword, rule): (&str, &str), old: Rest, new: Rest, is_strict: bool) {
-        let place = Place::Keyword(keyword);
+    fn rest(&mut self, (keyword, rule): (&str, &str), old: Additional, new: Additional, is_strict: bool) {
+        let location = Location::Keyword(keyword);
         match (old, new) {
-            (Rest::Schema(writer), Rest::Schema(reader)) => _ = self.require(place, writer, reader),
-            (Rest::Allowed | Rest::Schema(_), Rest::Forbidden) if is_strict => {
+            (Additional::Schema(writer), Additional::Schema(reader)) => {
+                _ = self.require(location, writer, reader)
+            }
+            (Additional::Allowed | Additional::Schema(_), Additional::Forbidden) if is_strict => {
                 self.refuse(
-                    place,
+                    location,
                     format_args!("{rule}_REMOVED"),
                     "the reader forbids what the writer allows here",
                 );
             }
-            (Rest::Allowed, Rest::Schema(_)) if is_strict => {
+            (Additional::Allowed, Additional::Schema(_)) if is_strict => {
                 self.refuse(
-                    place,
+                    location,
                     format_args!("{rule}_NARROWED"),
                     "the reader restricts what the writer leaves open",
                 );
@@ -291,12 +301,12 @@ impl<'a> Judge<'a, '_> {
         new: Option<NodeId>,
         is_strict: bool,
     ) {
-        let as_rest = |graph: &Graph, schema: Option<NodeId>| match Content::of(graph, Rest::Allowed, schema)
-        {
-            Content::Open => Rest::Allowed,
-            Content::Closed => Rest::Forbidden,
-            Content::Covered(id) => Rest::Schema(id),
-        };
+        let as_rest =
+            |graph: &Graph, schema: Option<NodeId>| match Content::of(graph, Additional::Allowed, schema) {
+                Content::Open => Additional::Allowed,
+                Content::Closed => Additional::Forbidden,
+                Content::Covered(id) => Additional::Schema(id),
+            };
         self.rest(names, as_rest(self.writer, old), as_rest(self.reader, new), is_strict);
     }
 }

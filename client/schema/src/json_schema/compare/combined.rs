@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 
-use super::{Judge, Place};
+use super::{Judge, Location};
 use crate::json_schema::graph::{Combined, Criterion, NodeId, Shape};
 
 /// For each member of the writer and of the reader, its partner's index on the other side.
@@ -44,18 +44,18 @@ impl Judge<'_, '_> {
             let old = old.criterion.keyword();
             let new = new.criterion.keyword();
             let text = format_args!("the writer's parts combine as {old}, the reader's as {new}");
-            return self.refuse(Place::Here, "COMBINED_TYPE_CHANGED", text);
+            return self.refuse(Location::Here, "COMBINED_TYPE_CHANGED", text);
         }
         if new_count > old_count && new.criterion == Criterion::All {
             self.refuse(
-                Place::Here,
+                Location::Here,
                 "PRODUCT_TYPE_EXTENDED",
                 "the reader has more constraints than the writer",
             );
         }
         if new_count < old_count && old.criterion != Criterion::All {
             self.refuse(
-                Place::Here,
+                Location::Here,
                 "SUM_TYPE_NARROWED",
                 "the reader has fewer alternatives than the writer",
             );
@@ -63,7 +63,7 @@ impl Judge<'_, '_> {
         let matching = self.match_members(old, new);
         if matching.of_writer.iter().flatten().count() < old_count.min(new_count) {
             let text = "a part of the writer's schema has no separate part in the reader's that accepts it";
-            self.refuse(Place::Here, "COMBINED_TYPE_SUBSCHEMAS_CHANGED", text);
+            self.refuse(Location::Here, "COMBINED_TYPE_SUBSCHEMAS_CHANGED", text);
             let single = |partners: &[Option<usize>]| -> Vec<usize> {
                 (0..partners.len()).filter(|index| partners[*index].is_none()).take(8).collect()
             };
@@ -91,8 +91,8 @@ impl Judge<'_, '_> {
             discriminant(old.shape(*writer)) == discriminant(new.shape(*reader))
         });
         if let (Some((index, (writer, reader))), None) = (relatives.next(), relatives.next()) {
-            let written = Place::Index(combined.criterion.keyword(), index);
-            self.require(if combined.is_written { written } else { Place::Here }, writer, reader);
+            let written = Location::Index(combined.criterion.keyword(), index);
+            self.require(if combined.is_written { written } else { Location::Here }, writer, reader);
         }
     }
 

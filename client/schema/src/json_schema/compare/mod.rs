@@ -155,22 +155,22 @@ impl<'a> Comparison<'a> {
 
 /// The path from a subschema to a keyword, or to one entry of a keyword.
 #[derive(Clone, Copy)]
-enum Place<'a> {
+enum Location<'a> {
     Here,
     Keyword(&'a str),
     Name(&'a str, &'a str),
     Index(&'a str, usize),
 }
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for Location<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Here => Ok(()),
-            Place::Keyword(keyword) => write!(f, "/{keyword}"),
-            Place::Name(keyword, name) => {
+            Location::Here => Ok(()),
+            Location::Keyword(keyword) => write!(f, "/{keyword}"),
+            Location::Name(keyword, name) => {
                 write!(f, "/{keyword}/{}", name.replace('~', "~0").replace('/', "~1"))
             }
-            Place::Index(keyword, index) => write!(f, "/{keyword}/{index}"),
+            Location::Index(keyword, index) => write!(f, "/{keyword}/{index}"),
         }
     }
 }
@@ -217,20 +217,20 @@ impl Judge<'_, '_> {
     }
 
     /// Demands that two parts fit, and returns whether they do.
-    fn require(&mut self, place: Place<'_>, writer: NodeId, reader: NodeId) -> bool {
+    fn require(&mut self, location: Location<'_>, writer: NodeId, reader: NodeId) -> bool {
         let Some(part) = self.misfit(self.parts(writer, reader)) else { return true };
-        self.note(place, || Finding::Part(part));
+        self.note(location, || Finding::Part(part));
         false
     }
 
-    fn refuse(&mut self, place: Place<'_>, rule: impl fmt::Display, text: impl fmt::Display) {
-        self.note(place, || Finding::Problem(rule.to_string(), text.to_string()));
+    fn refuse(&mut self, location: Location<'_>, rule: impl fmt::Display, text: impl fmt::Display) {
+        self.note(location, || Finding::Problem(rule.to_string(), text.to_string()));
     }
 
-    fn note(&mut self, place: Place<'_>, finding: impl FnOnce() -> Finding) {
+    fn note(&mut self, location: Location<'_>, finding: impl FnOnce() -> Finding) {
         self.judgement.fits = false;
         if let Some(findings) = &mut self.judgement.findings {
-            findings.push((place.to_string(), finding()));
+            findings.push((location.to_string(), finding()));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::Number;
 
-use super::{Judge, Pair, Place};
+use super::{Judge, Location, Pair};
 use crate::json_schema::graph::{Criterion, NumberShape, Range, Shape, StringShape};
 use crate::json_schema::numbers;
 
@@ -36,7 +36,7 @@ impl Judge<'_, '_> {
             (Shape::Const(old), Shape::Const(new)) => {
                 if old != new {
                     self.refuse(
-                        Place::Keyword("const"),
+                        Location::Keyword("const"),
                         "ENUM_ARRAY_CHANGED",
                         "the reader demands another value",
                     );
@@ -48,7 +48,7 @@ impl Judge<'_, '_> {
                     let is_subset = new.keys().all(|value| old.contains_key(value));
                     let rule = if is_subset { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" };
                     self.refuse(
-                        Place::Keyword("enum"),
+                        Location::Keyword("enum"),
                         rule,
                         format_args!("the reader lacks the value {value}"),
                     );
@@ -60,7 +60,7 @@ impl Judge<'_, '_> {
                     Pair { is_reversed, writer: reader.resolve(*new), reader: writer.resolve(*old) };
                 if self.misfit(reversed).is_some() {
                     self.refuse(
-                        Place::Keyword("not"),
+                        Location::Keyword("not"),
                         "NOT_TYPE_EXTENDED",
                         "the reader excludes more values",
                     );
@@ -70,7 +70,7 @@ impl Judge<'_, '_> {
             (old, new) => {
                 if !self.fits_through_member(old, new) {
                     let text = format_args!("the writer has {}, the reader {}", noun(old), noun(new));
-                    self.refuse(Place::Here, "TYPE_CHANGED", text);
+                    self.refuse(Location::Here, "TYPE_CHANGED", text);
                 }
             }
         }
@@ -78,11 +78,11 @@ impl Judge<'_, '_> {
 
     fn strings(&mut self, old: &StringShape, new: &StringShape) {
         self.range(LENGTH, &old.length, &new.length);
-        let place = Place::Keyword("pattern");
+        let location = Location::Keyword("pattern");
         match (old.pattern, new.pattern) {
-            (None, Some(_)) => self.refuse(place, "PATTERN_ADDED", "only the reader has a pattern"),
+            (None, Some(_)) => self.refuse(location, "PATTERN_ADDED", "only the reader has a pattern"),
             (Some(old), Some(new)) if old != new => {
-                self.refuse(place, "PATTERN_CHANGED", "the reader has another pattern");
+                self.refuse(location, "PATTERN_CHANGED", "the reader has another pattern");
             }
             _ => {}
         }
@@ -91,11 +91,11 @@ impl Judge<'_, '_> {
     fn numbers(&mut self, old: &NumberShape, new: &NumberShape) {
         self.range(INCLUSIVE, &old.inclusive, &new.inclusive);
         self.range(EXCLUSIVE, &old.exclusive, &new.exclusive);
-        let place = Place::Keyword("multipleOf");
+        let location = Location::Keyword("multipleOf");
         match (&old.multiple_of, &new.multiple_of) {
             (None, Some(new)) => {
                 self.refuse(
-                    place,
+                    location,
                     "MULTIPLE_OF_ADDED",
                     format_args!("only the reader demands multiples of {new}"),
                 );
@@ -107,7 +107,7 @@ impl Judge<'_, '_> {
                     "MULTIPLE_OF_CHANGED"
                 };
                 self.refuse(
-                    place,
+                    location,
                     rule,
                     format_args!("the reader demands multiples of {new}, the writer of {old}"),
                 );
@@ -115,7 +115,7 @@ impl Judge<'_, '_> {
             _ => {}
         }
         if new.is_integer && !old.is_integer {
-            self.refuse(Place::Here, "TYPE_NARROWED", "the writer has a number, the reader an integer");
+            self.refuse(Location::Here, "TYPE_NARROWED", "the writer has a number, the reader an integer");
         }
     }
 
@@ -132,18 +132,18 @@ impl Judge<'_, '_> {
         new: Option<&Number>,
         (tighter, change): (Ordering, &str),
     ) {
-        let place = Place::Keyword(keyword);
+        let location = Location::Keyword(keyword);
         match (old, new) {
             (None, Some(new)) => {
                 self.refuse(
-                    place,
+                    location,
                     format_args!("{rule}_ADDED"),
                     format_args!("only the reader has the limit {new}"),
                 );
             }
             (Some(old), Some(new)) if numbers::order(new, old) == tighter => {
                 let text = format_args!("the reader's limit {new} is tighter than the writer's {old}");
-                self.refuse(place, format_args!("{rule}_{change}"), text);
+                self.refuse(location, format_args!("{rule}_{change}"), text);
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use super::{AclOperation, AclResource, WhoAmI};
 use crate::admin::Admin;
-use crate::call::{Answer, Effect};
+use crate::call::{CallResponse, Effect};
 use crate::error::{Error, Result};
 use crate::inner::METADATA_TIMEOUT;
 use futures::future::join_all;
@@ -11,7 +11,7 @@ use std::fmt;
 use strandline_wire::v1;
 use strandline_wire::v1::access_client::AccessClient;
 
-impl Answer for v1::CheckAccessResponse {
+impl CallResponse for v1::CheckAccessResponse {
     fn error(&self) -> Option<&v1::Error> {
         self.error.as_ref()
     }
@@ -88,7 +88,7 @@ impl CallerCheck<'_> {
             operation: question.operation.wire(),
         });
         let request = v1::CheckAccessRequest { questions: asked.collect(), ..self.request.clone() };
-        let answer = self
+        let response = self
             .admin
             .access("check access".to_owned(), Effect::ReadOnly, |mut wire| {
                 let request = request.clone();
@@ -96,12 +96,13 @@ impl CallerCheck<'_> {
                     let login = request.login_required;
                     let rules = request.rules_apply;
                     let mut response = wire.check_access(request).await?;
-                    let answer = response.get_mut();
+                    let message = response.get_mut();
                     // A node of an older release decides in any case, and allows everything if it has no rules.
-                    if (login || rules) && answer.undecided.is_none() && answer.error.is_none() {
+                    if (login || rules) && message.undecided.is_none() && message.error.is_none() {
                         let node = wire.who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
                         if (login && !node.login_required) || (rules && !node.rules_apply) {
-                            *answer = v1::CheckAccessResponse { undecided: Some(true), ..Default::default() };
+                            *message =
+                                v1::CheckAccessResponse { undecided: Some(true), ..Default::default() };
                         }
                     }
                     Ok(response)
@@ -109,12 +110,12 @@ impl CallerCheck<'_> {
             })
             .await?;
         Ok(AccessAnswer {
-            principal: answer.principal,
-            expires_at_ms: (answer.expires_at_ms != 0).then_some(answer.expires_at_ms),
-            allowed: answer.allowed,
-            version: answer.version,
-            refused: (!answer.refused.is_empty()).then_some(answer.refused),
-            undecided: answer.undecided == Some(true),
+            principal: response.principal,
+            expires_at_ms: (response.expires_at_ms != 0).then_some(response.expires_at_ms),
+            allowed: response.allowed,
+            version: response.version,
+            refused: (!response.refused.is_empty()).then_some(response.refused),
+            undecided: response.undecided == Some(true),
         })
     }
 }
@@ -133,14 +134,14 @@ pub struct AccessAnswer {
     pub version: u64,
     /// Why the caller's login is refused. Nothing is allowed then.
     pub refused: Option<String>,
-    /// All nodes that answered demand less than the cluster ([`CallerCheck::demanding`]), so nothing is decided or
+    /// All nodes that responded demand less than the cluster ([`CallerCheck::demanding`]), so nothing is decided or
     /// allowed. This happens while the configuration of a running cluster changes.
     pub undecided: bool,
 }
 
 impl Admin {
     /// Asks all nodes at once who this client is for them. Their responses differ while the configuration of a running
-    /// cluster changes. Each node has two seconds and one attempt; one of a release without logins answers `REJECTED`.
+    /// cluster changes. Each node has two seconds and one attempt; one of a release without logins returns `REJECTED`.
     pub async fn who_am_i_at_each_node(&self) -> Vec<Result<WhoAmI>> {
         let inner = &self.client.inner;
         let knows_nodes = inner.metadata.lock().brokers().next().is_some();
@@ -168,7 +169,7 @@ impl Admin {
         response.await.map(WhoAmI::parse).map_err(Error::reject_unsupported)
     }
 
-    /// Checks the login and the rights of somebody else, for a gateway that serves callers with its own
+    /// Checks the login and the permissions of somebody else, for a gateway that serves callers with its own
     /// login. `authorization` is the caller's HTTP header, empty without one; `host` the caller's address.
     /// The cluster writes the responses to its audit log.
     ///

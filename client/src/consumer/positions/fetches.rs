@@ -1,7 +1,7 @@
-//! Which fetches are due, and what their responses mean for the position.
+//! Plans the fetches that are due, and applies their responses to the positions.
 
 use super::{Positions, ReadState, Slot};
-use crate::consumer::progress::{AutoOffsetReset, Chunk, Fetched, PlannedFetch};
+use crate::consumer::progress::{AutoOffsetReset, Chunk, FetchedPartition, PlannedFetch};
 use crate::error::{Error, ErrorKind};
 use crate::types::TopicPartition;
 use strandline_record::BatchIter;
@@ -61,7 +61,12 @@ impl Positions {
     }
 
     /// Handles the response to a fetch. Returns whether there is something for the application.
-    pub(crate) fn fetched(&mut self, tp: &TopicPartition, incarnation: u64, response: &Fetched) -> bool {
+    pub(crate) fn fetched(
+        &mut self,
+        tp: &TopicPartition,
+        incarnation: u64,
+        response: &FetchedPartition,
+    ) -> bool {
         let reset = self.reset;
         let Some(slot) = self.current(tp, incarnation) else { return false };
         slot.busy = false;
