@@ -3,7 +3,7 @@
 
 use strandline_metadata::{Command, Delta};
 
-/// What an entry changes. Each kind includes those before it.
+/// The part of the metadata that an entry changes. Each kind includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChangeKind {
     /// Committed offsets, and the progress of share groups.

@@ -30,7 +30,7 @@ pub enum Delivery {
     Skipped,
 }
 
-/// What one follower has been sent on one stream of entries.
+/// The requests that one follower has been sent on one stream of entries.
 #[derive(Debug, Default)]
 pub struct CommitNotices {
     has_begun: bool,

@@ -25,12 +25,12 @@ const KEPT_KEYS: usize = 65_536;
 
 /// The merged deltas of consecutive versions.
 #[derive(Default)]
-struct Span {
+struct MergedDeltas {
     versions: usize,
     delta: Delta,
 }
 
-/// The changes that one kind of receiver is told of.
+/// The changes that are reported to one kind of receiver.
 #[derive(Default)]
 struct History {
     /// Wakes the receivers.
@@ -40,7 +40,7 @@ struct History {
     /// Deltas that led to the last versions, the present one included.
     deltas: VecDeque<Delta>,
     /// The versions before those, oldest first.
-    spans: VecDeque<Span>,
+    spans: VecDeque<MergedDeltas>,
     /// Number of keys in `spans`.
     keys: usize,
     /// The versions at which receivers wait for the next delta, oldest first. Each such receiver holds a clone.
@@ -61,7 +61,7 @@ impl History {
     fn merge_oldest(&mut self) {
         let oldest = self.deltas.pop_front().expect("there are many");
         if self.spans.back().is_none_or(|span| span.versions == KEPT_DELTAS) {
-            self.spans.push_back(Span::default());
+            self.spans.push_back(MergedDeltas::default());
         }
         let span = self.spans.back_mut().expect("added above");
         self.keys -= span.delta.key_count();

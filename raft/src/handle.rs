@@ -88,7 +88,7 @@ impl RaftConfig {
     }
 }
 
-/// Failure of a proposal that the state machine did not answer. (A rejection is a response:
+/// Failure of a proposal that the state machine did not respond to. (A rejection is a response:
 /// `Response::Rejected`.)
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 /// Most heartbeats that a member reads ahead of its responses.
-pub const UNANSWERED_MAX: usize = 256;
+pub const PENDING_RESPONSES_MAX: usize = 256;
 
 /// The way in which heartbeats reach a member. It must be replaced by a new one after a heartbeat has failed or was
 /// abandoned: a late response would count for the next heartbeat.

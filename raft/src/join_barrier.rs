@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn candidates_and_leaders_from_before_a_recovery_get_no_answer() {
+    fn candidates_and_leaders_from_before_a_recovery_get_no_response() {
         let node = JoinBarrier::default();
         let last = |term: u64| Some(LogId::new(term.into(), 9));
         assert!(node.check_candidates_log(&Vote::new(8, 1), last(7)).is_ok());

@@ -94,6 +94,8 @@ pub use recover::recovered_times;
 pub use scrub::DamagedFiles;
 pub use service::RaftService;
 pub use start::StartError;
-pub use state_store::{Applied, DEFERRED_ENTRIES, MemoryStateStore, SledStore, StateStore, StoredState};
+pub use state_store::{
+    AppliedPosition, DEFERRED_ENTRIES, MemoryStateStore, SledStore, StateStore, StoredState,
+};
 pub use types::scope;
 pub use version::MetadataVersions;

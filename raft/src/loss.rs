@@ -8,7 +8,7 @@ use crate::types::LogId;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
-use strandline_storage::disk::{Disk, PatientReads};
+use strandline_storage::disk::{Disk, RetryingReads};
 
 const NAME: &str = "lost";
 
@@ -17,7 +17,7 @@ pub const NOBODY: u64 = u64::MAX;
 
 /// A node's knowledge of its former log, from least to most.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Certainty {
+pub enum FormerLogCertainty {
     /// The log may have had any length, and any vote.
     #[default]
     Unknown,
@@ -31,7 +31,7 @@ pub enum Certainty {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerEnd {
     pub last: Option<LogId>,
-    pub certainty: Certainty,
+    pub certainty: FormerLogCertainty,
 }
 
 /// The content of the file.
@@ -45,7 +45,7 @@ pub struct Loss {
 impl Loss {
     /// Reads the file in `dir`. A damaged one stands for a loss of unknown size.
     pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Loss>> {
-        match PatientReads::new(disk).repeat(|| disk.read_file(&dir.join(NAME), MAX_FILE_BYTES)) {
+        match RetryingReads::new(disk).repeat(|| disk.read_file(&dir.join(NAME), MAX_FILE_BYTES)) {
             Ok(bytes) => Ok(Some(unseal(&bytes).unwrap_or_default())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if is_damaged(&error) => Ok(Some(Loss::default())),

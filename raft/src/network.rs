@@ -2,7 +2,7 @@
 //! opens two connections to each peer: one for small messages on which liveness depends (heartbeats, votes,
 //! proposals), and one for messages that may be large (entries, snapshots).
 //!
-//! Entries travel on a bidirectional stream with many requests in flight; a stream with an overdue answer is
+//! Entries travel on a bidirectional stream with many requests in flight; a stream with an overdue response is
 //! abandoned.
 
 use crate::commit_notices::{CommitNotices, Delivery, Proposers};
@@ -47,7 +47,7 @@ const USUAL_BYTES: usize = 256;
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT_DEADLINE: Duration = Duration::from_millis(1000);
-/// Time within which a request must be answered. It covers a round trip and two syncs of 2 s each. No failover waits
+/// Time within which a request must get a response. It covers a round trip and two syncs of 2 s each. No failover waits
 /// for it.
 pub const RESPONSE_DEADLINE: Duration = Duration::from_secs(8);
 /// A connection is pinged at this interval, and abandoned if no response comes within the timeout.
@@ -121,7 +121,7 @@ impl Peers {
         }
     }
 
-    /// Drops the connections to `target` if another node has answered at its address.
+    /// Drops the connections to `target` if another node has responded at its address.
     pub fn note_failure(&self, target: u64, status: &tonic::Status) {
         if is_wrong_node(status) {
             self.channels.lock().retain(|(id, _), _| *id != target);
@@ -158,7 +158,7 @@ impl Peers {
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
             // A connection whose packets are lost for good (for example because a firewall forgot it) looks
-            // alive and answers nothing. Without pings, every new stream would be opened on it and time out,
+            // alive and never responds. Without pings, every new stream would be opened on it and time out,
             // for as long as TCP retransmits.
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
@@ -174,7 +174,7 @@ impl Peers {
     }
 }
 
-/// Connects to `address`, or to `fallback` if nobody answers there soon. The receiving node checks whether a
+/// Connects to `address`, or to `fallback` if that takes too long. The receiving node checks whether a
 /// message is meant for it.
 async fn dial(connect: &Connect, address: String, fallback: Option<String>) -> io::Result<BoxedIo> {
     let fallback = fallback.filter(|other| *other != address);
@@ -252,7 +252,7 @@ impl Peer {
         RPCError::Timeout(TimeoutError { action, id, target, timeout })
     }
 
-    /// Converts a failure, and drops the connections if another node has answered.
+    /// Converts a failure, and drops the connections if another node has responded.
     fn failure(&self, status: &tonic::Status) -> Rpc {
         self.peers.note_failure(self.target, status);
         rpc_error(status)
@@ -366,8 +366,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                             // Peers of earlier releases end the stream without an error when they refuse a
                             // request. openraft would take it for still in use, and never purge its entries.
                             Ok(None) if sent_requests.sent.load(Ordering::Acquire) > received => {
-                                let unanswered = io::Error::other("the peer ended the stream without a response");
-                                Err(RPCError::Network(NetworkError::new(&unanswered)))
+                                let no_response = io::Error::other("the peer ended the stream without a response");
+                                Err(RPCError::Network(NetworkError::new(&no_response)))
                             }
                             Ok(None) => return None,
                             Ok(Some(message)) => {
@@ -458,12 +458,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// Number of requests sent on a stream, from which an overdue answer is recognised.
+/// Number of requests sent on a stream, from which an overdue response is recognised.
 #[derive(Default)]
 struct SentRequests {
     sent: AtomicU64,
     more: Notify,
-    /// Whether the peer leaves notices unanswered. They are not counted then.
+    /// Whether the peer sends no responses to notices. They are not counted then.
     takes_notices: AtomicBool,
 }
 

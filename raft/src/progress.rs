@@ -13,7 +13,7 @@ const ROUND_TRIP_MEMORY: Duration = Duration::from_secs(10);
 /// Progress of a member, as the leader knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// Exclusive end of its log; `None` if it has not answered this leader yet.
+    /// Exclusive end of its log; `None` if it has not responded to this leader yet.
     pub log_end: Option<u64>,
     /// Time since its last response.
     pub silent_for: Option<Duration>,
@@ -59,7 +59,7 @@ impl RaftHandle {
         if self.is_leader() { !self.inner().misses_majority() } else { self.inner().hears_leader() }
     }
 
-    /// The longest time that a member has recently taken to answer this leader's heartbeat, including its sync.
+    /// The longest time that a member has recently taken to respond to this leader's heartbeat, including its sync.
     pub fn round_trip(&self) -> Duration {
         self.inner().peers.round_trips.slowest()
     }
@@ -86,10 +86,10 @@ impl RaftHandle {
         let metrics = metrics.borrow_watched();
         let responses = metrics.heartbeat.as_ref();
         let others = metrics.replication.as_ref()?.iter().map(|(id, matched)| {
-            let last_answer = responses.and_then(|responses| responses.get(id).copied().flatten());
+            let last_response = responses.and_then(|responses| responses.get(id).copied().flatten());
             let progress = MemberProgress {
                 log_end: matched.as_ref().map(|matched| matched.index + 1),
-                silent_for: last_answer.map(|at| at.elapsed()),
+                silent_for: last_response.map(|at| at.elapsed()),
             };
             (*id, progress)
         });

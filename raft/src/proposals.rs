@@ -3,7 +3,7 @@
 //! to the leader, where it is merged with the leader's own proposals.
 //!
 //! ```text
-//!   propose ──► queue ──► batch ──► leader: client_write ──► answers
+//!   propose ──► queue ──► batch ──► leader: client_write ──► responses
 //!                 ▲         └─────► follower: forwarding ───► the leader's queue
 //!                 └── certainly not proposed: retried until each proposal's deadline
 //! ```

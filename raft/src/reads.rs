@@ -124,7 +124,7 @@ impl ReadRounds {
     }
 
     /// Calls `ask` for each round that is wanted. A change of leadership restarts the call, because the old leader may
-    /// never answer.
+    /// never respond.
     async fn run<F: Future<Output = Option<u64>>>(
         &self,
         mut leadership: watch::Receiver<Leadership>,
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_round_neither_delays_nor_answers_later_reads() {
+    async fn a_slow_round_neither_delays_nor_completes_later_reads() {
         let rounds = ReadRounds::default();
         let asked = AtomicU64::new(0);
         let start = Instant::now();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_read_outlives_the_leader_that_answered_it() {
+    async fn a_read_outlives_the_leader_that_responded_to_it() {
         let feed = ImageFeed::default();
         feed.publish(
             Arc::new(Image { index: 7, ..Image::default() }),

@@ -11,7 +11,7 @@
 use crate::handle::RaftConfig;
 use crate::io::create_dir_durably;
 use crate::log::{LogError, LogStore, NewLog, Salvage};
-use crate::loss::{Certainty, FormerEnd, Loss, NOBODY};
+use crate::loss::{FormerEnd, FormerLogCertainty, Loss, NOBODY};
 use crate::recover::{self, Position};
 use crate::snapshots::SnapshotStore;
 use crate::start::StartError;
@@ -22,7 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_metadata::snapshot;
-use strandline_storage::disk::{Disk, OpenMode, PatientReads, is_device_error};
+use strandline_storage::disk::{Disk, OpenMode, RetryingReads, is_device_error};
 use strandline_storage::worker::WorkerHost;
 
 const ASIDE_PREFIX: &str = "damaged-";
@@ -86,7 +86,7 @@ pub fn open(
 
 /// Returns the newest readable snapshot's position, and moves newer files aside.
 fn readable_snapshot(disk: &dyn Disk, dir: &Path, snapshots: &SnapshotStore) -> io::Result<SnapshotMeta> {
-    let reads = PatientReads::new(disk);
+    let reads = RetryingReads::new(disk);
     loop {
         let mut loaded = reads.repeat(|| snapshots.load());
         if loaded.as_ref().is_err_and(is_device_error) {
@@ -169,10 +169,10 @@ fn rebuild(id: u64, old: &Salvage, base: &SnapshotMeta, earlier: Option<Loss>) -
     let term = Position::of(end.last.max(purged)).term;
     if vote.map_or(0, |vote| vote.leader_id.term) < term {
         vote = Some(Vote::new(term, NOBODY));
-        end.certainty = end.certainty.min(Certainty::Approximate);
+        end.certainty = end.certainty.min(FormerLogCertainty::Approximate);
     }
     let log = NewLog { vote, purged, committed, entries };
-    let is_complete = end.certainty == Certainty::Exact && log.last() >= end.last;
+    let is_complete = end.certainty == FormerLogCertainty::Exact && log.last() >= end.last;
     let loss = (!is_complete).then(|| Loss { end, fragments: fragments.after(log.last(), usize::MAX) });
     (log, loss)
 }
@@ -181,11 +181,11 @@ fn former_end(log: &Salvage) -> FormerEnd {
     let has_last_frame = log.is_tail_readable && !log.is_short();
     let is_note_current = log.note.is_some_and(|note| note.next_lsn == log.next_lsn);
     let certainty = if has_last_frame && (is_note_current || (log.is_vote_current && log.last.is_some())) {
-        Certainty::Exact
+        FormerLogCertainty::Exact
     } else if has_last_frame || log.note.is_some() {
-        Certainty::Approximate
+        FormerLogCertainty::Approximate
     } else {
-        Certainty::Unknown
+        FormerLogCertainty::Unknown
     };
     let mut last = log.newest();
     if log.is_short() || log.last.is_none() {

@@ -1,7 +1,7 @@
 //! Receiving side of `network`: a tonic service for the node's peer listener.
 
 use crate::handle::OpaqueInner;
-use crate::heartbeats::UNANSWERED_MAX;
+use crate::heartbeats::PENDING_RESPONSES_MAX;
 use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
 use crate::network::{MAX_MESSAGE_BYTES, WRONG_NODE, encode};
@@ -125,7 +125,7 @@ impl Service {
         Ok(request)
     }
 
-    fn answer<T: Serialize, E: std::fmt::Display>(
+    fn respond<T: Serialize, E: std::fmt::Display>(
         &self,
         to: u64,
         response: Result<T, E>,
@@ -159,7 +159,7 @@ impl Raft for Service {
         if matches!(response, Ok(Ok(_))) {
             wait_for_disk(&self.inner.log).await?;
         }
-        self.answer(message.from, response.map(AppendReply::from))
+        self.respond(message.from, response.map(AppendReply::from))
     }
 
     type HeartbeatsStream = BoxStream<'static, Result<Message, Status>>;
@@ -180,7 +180,7 @@ impl Raft for Service {
                 service.append(Request::new(message)).await.map(Response::into_inner)
             }
         });
-        Ok(Response::new(responses.buffered(UNANSWERED_MAX).boxed()))
+        Ok(Response::new(responses.buffered(PENDING_RESPONSES_MAX).boxed()))
     }
 
     type StreamAppendStream = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
@@ -194,10 +194,10 @@ impl Raft for Service {
         // The stream ends at the first message that is refused. The peer then opens another one.
         let receiver = Service { inner: self.inner.clone() };
         let refused = Arc::new(OnceLock::<Status>::new());
-        // For each request that Raft has not answered yet, whether it is a notice. openraft bounds their number.
-        let unanswered = Arc::new(Mutex::new(VecDeque::<bool>::new()));
+        // For each request that Raft has not responded to yet, whether it is a notice. openraft bounds their number.
+        let pending = Arc::new(Mutex::new(VecDeque::<bool>::new()));
         let refusal = refused.clone();
-        let received = unanswered.clone();
+        let received = pending.clone();
         let requests = request.into_inner().scan((), move |(), message| {
             let request = message.and_then(|message| {
                 received.lock().push_back(message.is_notice);
@@ -209,7 +209,7 @@ impl Raft for Service {
         let responses =
             scope(self.inner.next_seed(), async move { raft.stream_append(requests).boxed() }).await;
         let responses = responses.filter_map(move |response| {
-            let is_notice = unanswered.lock().pop_front() == Some(true);
+            let is_notice = pending.lock().pop_front() == Some(true);
             ready(match response {
                 Ok(Ok(_)) if is_notice => None,
                 Ok(result) => {
@@ -238,7 +238,7 @@ impl Raft for Service {
             Some(refusal) => Ok(refusal),
             None => self.inner.raft.vote(request).await,
         };
-        self.answer(message.from, response)
+        self.respond(message.from, response)
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
@@ -252,7 +252,7 @@ impl Raft for Service {
         if message.from < self.inner.id && response.as_ref().is_ok_and(|response| response.vote_granted) {
             self.inner.peers.elections.note_rival(term);
         }
-        self.answer(message.from, response)
+        self.respond(message.from, response)
     }
 
     async fn transfer_leader(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
@@ -267,7 +267,7 @@ impl Raft for Service {
         }
         self.inner.peers.elections.release(*request.from_leader());
         let response = self.inner.raft.handle_transfer_leader(request).await;
-        self.answer(message.from, response)
+        self.respond(message.from, response)
     }
 
     async fn install_snapshot(
@@ -317,7 +317,7 @@ impl Raft for Service {
         if response.is_ok() {
             self.inner.join_barrier.note_log(last);
         }
-        self.answer(first.from, response)
+        self.respond(first.from, response)
     }
 
     async fn report_log(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
@@ -327,13 +327,13 @@ impl Raft for Service {
         if theirs.zip(own).is_some_and(|(theirs, own)| theirs != own) {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
-        self.answer(message.from, Ok::<_, Infallible>(self.inner.log_report()))
+        self.respond(message.from, Ok::<_, Infallible>(self.inner.log_report()))
     }
 
     async fn offer_entries(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
         self.inner.comparison.offer(self.open(&message)?);
-        self.answer(message.from, Ok::<_, Infallible>(()))
+        self.respond(message.from, Ok::<_, Infallible>(()))
     }
 
     async fn propose(&self, request: Request<Proposal>) -> Result<Response<ProposalReply>, Status> {

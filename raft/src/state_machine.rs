@@ -1,19 +1,19 @@
-//! The state machine driven by openraft: applies committed entries to the image, publishes images, answers
+//! The state machine driven by openraft: applies committed entries to the image, publishes images, responds to
 //! proposers, and keeps snapshots.
 //!
 //! ```text
-//!   apply ──► machine::apply ──► image ──► feed (receivers) ──► answers
+//!   apply ──► machine::apply ──► image ──► feed (receivers) ──► responses
 //!                                   └────► state worker: state store, snapshot files
 //! ```
 //! Reads use the image in memory; the state store follows later and merges accumulated changes. Invariants: a
-//! proposer is answered after the image with the effect of its command is published; a snapshot is durable
+//! proposer gets its response after the image with the effect of its command is published; a snapshot is durable
 //! before openraft learns of it and may purge the log.
 
 use crate::change_kind::ChangeKind;
 use crate::feed::ImageFeed;
 use crate::log::LogStore;
 use crate::snapshots::{SnapshotStore, check_size};
-use crate::state_store::{Applied, DEFERRED_ENTRIES, StateStore, StoredState};
+use crate::state_store::{AppliedPosition, DEFERRED_ENTRIES, StateStore, StoredState};
 use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
@@ -28,7 +28,7 @@ use strandline_storage::disk::is_device_error;
 use strandline_storage::worker::{Waker, Worker, WorkerHost};
 use tokio::sync::oneshot;
 
-/// Most entries applied before the image is published and their proposers are answered.
+/// Most entries applied before the image is published and their proposers get their responses.
 const APPLY_CHUNK: usize = 256;
 /// Writes to the state store between two flushes.
 const WRITES_PER_FLUSH: u32 = 1024;
@@ -40,7 +40,7 @@ const CHEAP_SNAPSHOT_BYTES: u64 = 1 << 20;
 /// The state machine. See the module's documentation.
 pub struct StateMachine {
     image: Image,
-    applied: Applied,
+    applied: AppliedPosition,
     feed: ImageFeed,
     snapshots: SnapshotStore,
     log: LogStore,
@@ -68,7 +68,7 @@ impl StateMachine {
             store.wipe()?;
             stored = None;
         }
-        let jobs = Arc::new(Mutex::new(Jobs::default()));
+        let jobs = Arc::new(Mutex::new(WorkQueue::default()));
         let files = snapshots.clone();
         let worker = StateWorker {
             jobs: jobs.clone(),
@@ -80,7 +80,7 @@ impl StateMachine {
         };
         let worker = StateWorkerHandle { jobs, waker: host.spawn(Box::new(worker)) };
         let image = Image::default();
-        let applied = Applied::default();
+        let applied = AppliedPosition::default();
         let mut machine =
             StateMachine { image, applied, feed, snapshots, log: log.clone(), snapshot_bytes, worker };
         if let Some(stored) = stored {
@@ -243,7 +243,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.worker.push(Task::Install { meta: meta.clone(), bytes, reply });
         wait_for_worker(done).await??;
         self.image = image;
-        self.applied = Applied { log_id: meta.last_log_id, membership: meta.last_membership.clone() };
+        self.applied = AppliedPosition { log_id: meta.last_log_id, membership: meta.last_membership.clone() };
         self.publish(Delta { full: true, ..Delta::default() }, ChangeKind::Cluster);
         Ok(())
     }
@@ -298,7 +298,7 @@ enum Task {
 }
 
 #[derive(Default)]
-struct Jobs {
+struct WorkQueue {
     /// The newest state that is not in the store yet, and the changes since the one that is.
     write: Option<(StoredState, Delta)>,
     /// The index of the first state in `write`, while that waits for further changes ([`DEFERRED_ENTRIES`]).
@@ -306,7 +306,7 @@ struct Jobs {
     tasks: VecDeque<Task>,
 }
 
-impl Jobs {
+impl WorkQueue {
     /// Adds a state to be written. Returns whether the write is due.
     fn add(&mut self, state: StoredState, delta: Delta) -> bool {
         let index = state.image.index;
@@ -333,7 +333,7 @@ impl Jobs {
 
 #[derive(Clone)]
 pub struct StateWorkerHandle {
-    jobs: Arc<Mutex<Jobs>>,
+    jobs: Arc<Mutex<WorkQueue>>,
     waker: Waker,
 }
 
@@ -360,7 +360,7 @@ impl StateWorkerHandle {
 
 /// Performs the blocking operations on the state store and the snapshot files.
 struct StateWorker {
-    jobs: Arc<Mutex<Jobs>>,
+    jobs: Arc<Mutex<WorkQueue>>,
     store: Box<dyn StateStore>,
     /// False after a failed write: the store then stays empty until the next start.
     usable: bool,
@@ -476,7 +476,7 @@ mod tests {
     #[test]
     fn changes_of_transactions_and_offsets_are_written_together_and_others_at_once() {
         let state = |index| StoredState {
-            applied: Applied::default(),
+            applied: AppliedPosition::default(),
             image: Arc::new(Image { index, ..Image::default() }),
         };
         let of_id = |index: u64| {
@@ -484,7 +484,7 @@ mod tests {
             delta.transactions.ids.insert(index.to_string().into());
             delta
         };
-        let mut jobs = Jobs::default();
+        let mut jobs = WorkQueue::default();
         for index in 0..DEFERRED_ENTRIES {
             assert!(!jobs.add(state(index), of_id(index)));
         }

@@ -26,8 +26,8 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before the members are asked again, since an operator must first upgrade or start one of them.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
-const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
-/// Time for the members of a new cluster to start their Raft. A majority can elect a leader before the others answer.
+const VERSION_DEADLINE: Duration = Duration::from_secs(3);
+/// Time for the members of a new cluster to start their Raft. A majority can elect a leader before the others respond.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a member without a vote and a replica may only be restarting, if a person orders the upgrade.
 const ORDERED_PATIENCE: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ const ABSENCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why the cluster cannot use a newer version.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Obstacle {
+enum UpgradeBlocker {
     #[error(
         "node {0} does not respond; start it, or run `strandline cluster replace-node {0}` if it is lost"
     )]
@@ -116,7 +116,7 @@ impl RaftHandle {
     /// been down for a minute and has neither a vote nor a replica.
     ///
     /// # Errors
-    /// Names the member that does not answer.
+    /// Names the member that does not respond.
     pub async fn metadata_versions(&self) -> Result<MetadataVersions, String> {
         let used = self.inner().feed.image().metadata_version;
         if used >= self.inner().config.metadata_version_max {
@@ -127,12 +127,12 @@ impl RaftHandle {
     }
 
     /// The newest metadata version that every member supports, or the first version if a member does not
-    /// answer within 10 s.
+    /// respond within 10 s.
     pub async fn common_metadata_version(&self) -> MetadataVersion {
         let deadline = Instant::now() + FORMING_TIMEOUT;
         loop {
             match common_version(self.inner(), AUTOMATIC_PATIENCE).await {
-                Err(Obstacle::Silent(_)) if Instant::now() < deadline => {
+                Err(UpgradeBlocker::Silent(_)) if Instant::now() < deadline => {
                     tokio::time::sleep(CHECK_INTERVAL).await
                 }
                 found => return found.unwrap_or_default(),
@@ -141,10 +141,13 @@ impl RaftHandle {
     }
 }
 
-/// Returns the newest version that every member supports. The error names the member that does not answer or
+/// Returns the newest version that every member supports. The error names the member that does not respond or
 /// must be upgraded. A member without a vote and a replica is left out once it has been down for `patience`.
 #[inline(never)]
-fn common_version(inner: &Inner, patience: Duration) -> BoxFuture<'_, Result<MetadataVersion, Obstacle>> {
+fn common_version(
+    inner: &Inner,
+    patience: Duration,
+) -> BoxFuture<'_, Result<MetadataVersion, UpgradeBlocker>> {
     Box::pin(async move {
         let mut others = inner.members();
         others.retain(|(member, _)| *member != inner.id);
@@ -156,13 +159,13 @@ fn common_version(inner: &Inner, patience: Duration) -> BoxFuture<'_, Result<Met
             let Some(known) = response else {
                 match inner.idle_absence(member) {
                     Some(absence) if absence >= patience => continue,
-                    Some(_) => return Err(Obstacle::RecentlySilent(member, patience.as_secs())),
-                    None => return Err(Obstacle::Silent(member)),
+                    Some(_) => return Err(UpgradeBlocker::RecentlySilent(member, patience.as_secs())),
+                    None => return Err(UpgradeBlocker::Silent(member)),
                 }
             };
             common = common.min(known);
             if common <= inner.feed.image().metadata_version {
-                return Err(Obstacle::Outdated(member, known));
+                return Err(UpgradeBlocker::Outdated(member, known));
             }
         }
         Ok(common)
@@ -173,7 +176,7 @@ fn common_version(inner: &Inner, patience: Duration) -> BoxFuture<'_, Result<Met
 async fn ask_version(inner: &Inner, member: u64, address: &str) -> Option<MetadataVersion> {
     let mut client = inner.peers.client(member, address, TrafficClass::Urgent);
     let asking = client.metadata_version(MetadataVersionRequest { to: member });
-    match tokio::time::timeout(ANSWER_DEADLINE, asking).await.ok()? {
+    match tokio::time::timeout(VERSION_DEADLINE, asking).await.ok()? {
         Ok(reply) => Some(MetadataVersion(reply.into_inner().latest)),
         Err(status) if status.code() == tonic::Code::Unimplemented => Some(MetadataVersion::V1),
         Err(status) => {

@@ -53,7 +53,7 @@ fn a_linearizable_read_on_a_follower_sees_a_proposal_acknowledged_just_before() 
 }
 
 #[test]
-fn an_answered_proposal_is_in_the_proposers_own_image_on_the_leader() {
+fn an_acknowledged_proposal_is_in_the_proposers_own_image_on_the_leader() {
     let cluster = Cluster::simulated(3, plain);
     let leader = cluster.leader();
     for number in 1..=20 {
@@ -167,7 +167,7 @@ fn without_a_majority_a_proposal_is_not_sent_or_unknown_and_later_ones_succeed()
 }
 
 #[test]
-fn a_node_that_knows_no_leader_answers_not_sent() {
+fn a_node_that_knows_no_leader_responds_not_sent() {
     let mut cluster = Cluster::simulated(1, plain);
     cluster.add_node(2, plain);
     let handle = cluster.handle(2);
@@ -194,21 +194,24 @@ fn after_all_nodes_are_killed_no_acknowledged_proposal_is_missing() {
 #[test]
 fn after_all_machines_lose_power_no_acknowledged_proposal_is_missing() {
     let mut cluster = Cluster::simulated(3, eager_snapshots);
-    let mut answered = BTreeSet::new();
+    let mut acknowledged = BTreeSet::new();
     for round in 0..6 {
         for number in round * 12..(round + 1) * 12 {
             if cluster.register(1 + number % 3, number) {
-                answered.insert(number);
+                acknowledged.insert(number);
             }
         }
         cluster.nodes.values_mut().for_each(common::TestNode::power_loss);
         cluster.nodes.values_mut().for_each(common::TestNode::start);
         for id in cluster.running() {
             let found: BTreeSet<u64> = brokers(&cluster.up_to_date(id)).into_iter().collect();
-            assert!(answered.is_subset(&found), "node {id}, round {round}: {answered:?} of {found:?}");
+            assert!(
+                acknowledged.is_subset(&found),
+                "node {id}, round {round}: {acknowledged:?} of {found:?}"
+            );
         }
     }
-    assert!(answered.len() > 50);
+    assert!(acknowledged.len() > 50);
 }
 
 #[test]
@@ -302,7 +305,7 @@ fn many_small_commits_cost_few_log_entries() {
 }
 
 #[test]
-fn each_proposer_gets_its_own_answer_out_of_a_shared_entry() {
+fn each_proposer_gets_its_own_response_out_of_a_shared_entry() {
     let cluster = Cluster::simulated(3, plain);
     let follower = cluster.handle(cluster.follower());
     block_on(async {
@@ -468,25 +471,25 @@ fn concurrent_proposals_survive_changes_of_leadership() {
         let done = done.clone();
         let count = count.clone();
         writers.push(spawn(async move {
-            let mut answered = Vec::new();
+            let mut acknowledged = Vec::new();
             for number in (id * 1000)..(id * 1000 + 1000) {
                 if done.load(std::sync::atomic::Ordering::Relaxed) {
                     break;
                 }
                 if let Ok(Response::Registered { .. }) = handle.propose(registration(number), PATIENCE).await
                 {
-                    answered.push(number);
+                    acknowledged.push(number);
                     count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 }
             }
-            answered
+            acknowledged
         }));
     }
     for _ in 0..4 {
         let leader = cluster.leader();
         let to = cluster.follower();
         let _ = block_on(cluster.handle(leader).transfer_leader(to));
-        // Each leader answers some proposals before it hands over; the speed does not matter.
+        // Each leader responds to some proposals before it hands over; the speed does not matter.
         let before = count.load(std::sync::atomic::Ordering::Relaxed);
         let until = Instant::now() + PATIENCE;
         while count.load(std::sync::atomic::Ordering::Relaxed) < before + 10 {
@@ -495,11 +498,11 @@ fn concurrent_proposals_survive_changes_of_leadership() {
         }
     }
     done.store(true, std::sync::atomic::Ordering::Relaxed);
-    let answered: Vec<u64> = writers.into_iter().flat_map(|w| block_on(w).unwrap()).collect();
+    let acknowledged: Vec<u64> = writers.into_iter().flat_map(|w| block_on(w).unwrap()).collect();
     let leader = cluster.leader();
     cluster.node(leader).kill();
     for id in cluster.running() {
         let found: BTreeSet<u64> = brokers(&cluster.up_to_date(id)).into_iter().collect();
-        assert!(answered.iter().all(|number| found.contains(number)));
+        assert!(acknowledged.iter().all(|number| found.contains(number)));
     }
 }

@@ -1,6 +1,6 @@
 //! Members whose files are damaged, missing or old.
 
-use crate::common::{Cluster, Place, TestNode, brokers, eager_snapshots};
+use crate::common::{Cluster, NodeStorage, TestNode, brokers, eager_snapshots};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -50,7 +50,9 @@ fn zero(disk: &SimDisk, path: &Path, at: u64, bytes: u64) {
 }
 
 fn disk(cluster: &Cluster, id: u64) -> SimDisk {
-    let Place::Sim(disk) = &cluster.nodes[&id].place else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = &cluster.nodes[&id].storage else {
+        unreachable!("the cluster is simulated")
+    };
     disk.clone()
 }
 
@@ -64,11 +66,11 @@ fn files(disk: &SimDisk, suffix: &str) -> Vec<PathBuf> {
 /// Destroys the entry that registers this broker.
 fn destroy_entry(disk: &SimDisk, broker: u64) {
     let directory = [&[16][..], Uuid::from_u128(broker.into()).as_bytes()].concat();
-    let place = files(disk, ".raftlog").into_iter().find_map(|path| {
+    let entry_at = files(disk, ".raftlog").into_iter().find_map(|path| {
         let at = disk.read_file(&path, u64::MAX).unwrap().windows(17).position(|bytes| bytes == directory)?;
         Some((path, at as u64))
     });
-    let (path, at) = place.expect("the entry is in the log");
+    let (path, at) = entry_at.expect("the entry is in the log");
     zero(disk, &path, at, 20);
 }
 
@@ -166,7 +168,7 @@ fn a_power_loss_during_the_repair_does_not_hide_the_loss() {
     destroy_entry(&damaged, 20);
     for operations in 0..60 {
         let disk = damaged.fork(operations);
-        cluster.node(2).place = Place::Sim(disk.clone());
+        cluster.node(2).storage = NodeStorage::Sim(disk.clone());
         disk.set_crash_at_op(disk.op_count() + operations);
         if cluster.node(2).try_start().is_ok() {
             return;
@@ -185,7 +187,7 @@ fn a_power_loss_during_the_repair_does_not_hide_the_loss() {
 #[test]
 fn an_older_copy_and_a_lagging_voter_wait_for_the_third() {
     let (mut cluster, older) = stopped_with_a_lagging_voter();
-    cluster.node(2).place = Place::Sim(older);
+    cluster.node(2).storage = NodeStorage::Sim(older);
     cluster.node(2).start();
     cluster.node(3).start();
     assert_no_leader(&cluster, Duration::from_millis(4500));
@@ -300,7 +302,7 @@ fn a_single_voter_survives_any_flipped_bit_of_its_log() {
     for at in (0..used_bytes(&intact, path)).step_by(5) {
         let disk = intact.fork(at);
         disk.flip_bit(path, at, (at % 8) as u8).unwrap();
-        cluster.node(1).place = Place::Sim(disk);
+        cluster.node(1).storage = NodeStorage::Sim(disk);
         cluster.node(1).start();
         assert_complete(&cluster, 3);
         cluster.node(1).kill();
@@ -356,7 +358,7 @@ fn a_voter_with_a_bad_sector_returns() {
         let mut cluster = filled(3, 110, eager_snapshots);
         cluster.node(2).kill();
         let disk = disk(&cluster, 2);
-        disk.spoil(files(&disk, suffix).last().unwrap(), 0, None).unwrap();
+        disk.make_unreadable(files(&disk, suffix).last().unwrap(), 0, None).unwrap();
         cluster.node(2).start();
         assert_complete(&cluster, 110);
     }

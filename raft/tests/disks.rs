@@ -1,6 +1,6 @@
 //! Disks of a cluster: snapshots, purged logs, damaged files, no space.
 
-use crate::common::{self, Cluster, PATIENCE, Place, brokers, eager_snapshots};
+use crate::common::{self, Cluster, NodeStorage, PATIENCE, brokers, eager_snapshots};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline_storage::disk::sim::{SimFault, SimOp};
@@ -48,7 +48,9 @@ fn a_node_without_space_for_a_snapshot_keeps_running_and_catches_up_once_there_i
     }
     cluster.eventually("a purged log", || cluster.handle(leader).metrics().purged.filter(|p| *p > 20));
     let address = cluster.add_node(4, eager_snapshots);
-    let Place::Sim(disk) = cluster.nodes[&4].place.clone() else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = cluster.nodes[&4].storage.clone() else {
+        unreachable!("the cluster is simulated")
+    };
     disk.set_capacity(Some(disk.used_bytes() + (1 << 20)));
     disk.inject(SimFault::enospc(SimOp::Write).on("snapshots").always());
     block_on(cluster.handle(leader).add_learner(4, address)).unwrap();
@@ -63,7 +65,7 @@ fn a_node_without_space_for_a_snapshot_keeps_running_and_catches_up_once_there_i
 }
 
 #[test]
-fn a_leader_purges_its_log_while_another_node_answers_at_a_lost_members_address() {
+fn a_leader_purges_its_log_while_another_node_responds_at_a_lost_members_address() {
     let mut cluster = Cluster::simulated(3, eager_snapshots);
     let leader = cluster.leader();
     let lost = cluster.follower();
@@ -83,7 +85,9 @@ fn a_leader_purges_its_log_while_another_node_answers_at_a_lost_members_address(
 fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_queue_is_full() {
     let cluster = Cluster::simulated(3, |config| config.log.queue_bytes = 10_000);
     let leader = cluster.leader();
-    let Place::Sim(disk) = &cluster.nodes[&leader].place else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = &cluster.nodes[&leader].storage else {
+        unreachable!("the cluster is simulated")
+    };
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
     assert!((1..=10).all(|number| cluster.register(leader, number)));
     assert_eq!(cluster.leader(), leader);
@@ -105,7 +109,9 @@ fn a_follower_whose_entries_wait_for_its_disk_does_not_count_as_reached() {
     let leader = cluster.handle(cluster.leader());
     let full = cluster.follower();
     let term = leader.leader();
-    let Place::Sim(disk) = &cluster.nodes[&full].place else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = &cluster.nodes[&full].storage else {
+        unreachable!("the cluster is simulated")
+    };
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
     assert!(cluster.register(leader.id(), 1));
     run_for(Duration::from_secs(2));
@@ -124,7 +130,9 @@ fn a_voter_goes_on_after_its_vote_has_long_waited_for_space() {
     let cluster = Cluster::simulated(3, |config| config.heartbeat_ms = 25);
     let full = cluster.follower();
     let others: Vec<u64> = (1..=3).filter(|node| *node != full).collect();
-    let Place::Sim(disk) = &cluster.nodes[&full].place else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = &cluster.nodes[&full].storage else {
+        unreachable!("the cluster is simulated")
+    };
     let term = |node| cluster.handle(node).leadership().borrow().term;
     let before = term(full);
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
@@ -172,7 +180,7 @@ fn a_damaged_state_store_is_rebuilt_without_loss() {
     }
     for (what, ruin) in ruins {
         cluster.node(1).kill();
-        ruin(&cluster.nodes[&1].place.sled_dir());
+        ruin(&cluster.nodes[&1].storage.sled_dir());
         cluster.node(1).start();
         assert_eq!(brokers(&cluster.up_to_date(1)), (1..=50).collect::<Vec<_>>(), "{what}");
     }
@@ -186,9 +194,9 @@ fn a_state_store_ahead_of_the_log_never_has_the_only_copy_of_an_entry() {
         assert!(cluster.register(node, number));
     }
     cluster.eventually("a snapshot", || cluster.handle(node).metrics().snapshot);
-    let place = cluster.nodes[&node].place.clone();
-    let log = place.dir().join("log");
-    let earlier = place.dir().join("earlier-log");
+    let storage = cluster.nodes[&node].storage.clone();
+    let log = storage.dir().join("log");
+    let earlier = storage.dir().join("earlier-log");
     cluster.node(node).kill();
     std::fs::create_dir(&earlier).unwrap();
     for file in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {
@@ -208,7 +216,7 @@ fn a_state_store_ahead_of_the_log_never_has_the_only_copy_of_an_entry() {
     std::fs::rename(&earlier, &log).unwrap();
     cluster.node(node).start();
     cluster.node(node).kill();
-    std::fs::remove_dir_all(place.sled_dir()).unwrap();
+    std::fs::remove_dir_all(storage.sled_dir()).unwrap();
     cluster.nodes.values_mut().for_each(common::TestNode::start);
     assert_eq!(brokers(&cluster.up_to_date(node)), (1..=30).collect::<Vec<_>>());
 }

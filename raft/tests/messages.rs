@@ -104,7 +104,7 @@ fn a_proposal_is_applied_even_if_its_caller_leaves_while_it_lingers() {
 }
 
 #[test]
-fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it() {
+fn each_of_many_concurrent_reads_sees_the_proposal_that_was_acknowledged_before_it() {
     let cluster = Cluster::simulated(3, |_| {});
     let leader = cluster.handle(cluster.leader());
     let follower = cluster.handle(cluster.follower());

@@ -9,7 +9,7 @@ use strandline_testbed::block_on;
 /// Makes the stopped node `id` the only voter.
 fn recover_node(cluster: &Cluster, id: u64) {
     let node = &cluster.nodes[&id];
-    let dir = node.place.dir();
+    let dir = node.storage.dir();
     let address = node.address.clone();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let scratch = tempfile::tempdir().unwrap();
@@ -20,7 +20,7 @@ fn recover_node(cluster: &Cluster, id: u64) {
         recover::become_only_voter(&disk, &dir, id, &address, &copy).await.unwrap();
     });
     // The applied state is a cache, which is in the Raft directory of a node but next to it here.
-    std::fs::remove_dir_all(node.place.sled_dir()).unwrap();
+    std::fs::remove_dir_all(node.storage.sled_dir()).unwrap();
 }
 
 #[test]

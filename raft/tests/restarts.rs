@@ -1,6 +1,6 @@
 //! Restarted members: held elections, new addresses, and the first moments of a new leader.
 
-use crate::common::{Cluster, Place, brokers, eager_snapshots};
+use crate::common::{Cluster, NodeStorage, brokers, eager_snapshots};
 use std::time::Duration;
 use strandline_raft::MembershipError;
 use strandline_storage::disk::sim::{SimFault, SimOp};
@@ -46,7 +46,7 @@ fn a_change_of_members_before_the_leaders_first_commit_may_be_retried() {
     cluster.node(1).start();
     let leader = cluster.handle(1);
     block_on(async { drop(leader.leadership().wait_for(|now| now.is_leader).await) });
-    let Place::Sim(disk) = &cluster.nodes[&1].place else { unreachable!("the cluster is simulated") };
+    let NodeStorage::Sim(disk) = &cluster.nodes[&1].storage else { unreachable!("the cluster is simulated") };
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
     assert_eq!(block_on(leader.add_learner(2, address.clone())), Err(MembershipError::InProgress));
     disk.clear_faults();

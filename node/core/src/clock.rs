@@ -37,11 +37,11 @@ const REPORT_AFTER_MS: u64 = 10_000;
 /// The wall clocks of all brokers, as the controller knows them.
 #[derive(Debug, Default)]
 pub struct ClusterClock {
-    readings: BTreeMap<BrokerId, Reading>,
+    readings: BTreeMap<BrokerId, ClockReading>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct ClockReading {
     /// The broker's wall clock minus the controller's monotonic one.
     ahead_ms: i64,
     received_ms: u64,
@@ -53,7 +53,7 @@ impl ClusterClock {
         match wall_ms {
             Some(wall_ms) => {
                 let ahead_ms = wall_ms.saturating_sub_unsigned(now_ms);
-                self.readings.insert(id, Reading { ahead_ms, received_ms: now_ms });
+                self.readings.insert(id, ClockReading { ahead_ms, received_ms: now_ms });
             }
             None => {
                 self.readings.remove(&id);

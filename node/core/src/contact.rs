@@ -113,14 +113,14 @@ impl CutOff {
 }
 
 /// Everything that decides whether a node is cut off.
-pub struct Reach<'a> {
+pub struct Reachability<'a> {
     pub me: BrokerId,
     pub contacts: &'a BTreeMap<BrokerId, Contact>,
     pub voters: &'a BTreeSet<BrokerId>,
     pub session_timeout_ms: u64,
 }
 
-impl Reach<'_> {
+impl Reachability<'_> {
     fn is_silent(&self, contact: &Contact) -> bool {
         // On a slow network, a new connection takes further round trips. A single long one was a pause.
         let round_trip_ms = contact.round_trip_ms.min(contact.earlier_round_trip_ms);
@@ -173,7 +173,9 @@ mod tests {
             let other = BrokerId(2);
             let contacts = &BTreeMap::from([(other, contact)]);
             let voters = &BTreeSet::from([me, other]);
-            Reach { me, contacts, voters, session_timeout_ms: 3_000 }.cut_off(false, now_ms + 3_100).is_some()
+            Reachability { me, contacts, voters, session_timeout_ms: 3_000 }
+                .cut_off(false, now_ms + 3_100)
+                .is_some()
         };
         assert_eq!([[1, 1], [1, 7_000], [2_000, 2_000]].map(is_cut_off_after), [true, true, false]);
     }

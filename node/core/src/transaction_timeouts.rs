@@ -30,10 +30,10 @@ const MAX_AGES: usize = 10_000;
 
 /// The open transactions that this node has seen, by producer id and number.
 #[derive(Debug, Default)]
-pub struct Timeouts(BTreeMap<(ProducerId, u32), Watched>);
+pub struct Timeouts(BTreeMap<(ProducerId, u32), TransactionTimer>);
 
 #[derive(Clone, Copy, Debug)]
-struct Watched {
+struct TransactionTimer {
     /// Its age at the last check, and the time of that check.
     age_ms: u64,
     checked_ms: u64,
@@ -42,7 +42,7 @@ struct Watched {
 
 /// The result of a check.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Check {
+pub struct TimeoutCheck {
     /// Commands to propose. Their responses are not needed: the image shows the effect.
     pub aborts: Vec<Command>,
     /// Ages that are well above the stored ones, for [`Command::AgeTransactions`].
@@ -55,15 +55,20 @@ pub struct Check {
 
 impl Timeouts {
     /// Looks at all open transactions. `coordinates` tells whether this node coordinates a transactional id.
-    pub fn check(&mut self, agreed: &Transactions, coordinates: impl Fn(&str) -> bool, now_ms: u64) -> Check {
+    pub fn check(
+        &mut self,
+        agreed: &Transactions,
+        coordinates: impl Fn(&str) -> bool,
+        now_ms: u64,
+    ) -> TimeoutCheck {
         let before = std::mem::take(&mut self.0);
-        let mut check = Check::default();
+        let mut check = TimeoutCheck::default();
         for (id, holder, open) in agreed.open() {
             let producer = holder.identity.id;
             let number = open.number;
             let known = before.get(&(producer, number.0)).copied();
             let mut watched =
-                known.unwrap_or(Watched { age_ms: 0, checked_ms: now_ms, next_abort_ms: now_ms });
+                known.unwrap_or(TransactionTimer { age_ms: 0, checked_ms: now_ms, next_abort_ms: now_ms });
             let stored_ms = holder.extras.age_ms;
             let age_ms =
                 watched.age_ms.saturating_add(now_ms.saturating_sub(watched.checked_ms)).max(stored_ms);

@@ -9,7 +9,7 @@ use strandline_metadata::command::tp;
 use strandline_record::{TopicId, TopicPartition};
 use uuid::Uuid;
 
-type Assigned = BTreeMap<Arc<str>, Partitions>;
+type Assignments = BTreeMap<Arc<str>, Partitions>;
 
 fn topic(n: usize) -> TopicId {
     TopicId(Uuid::from_u128(n as u128))
@@ -31,18 +31,18 @@ fn equal(counts: &[i32], members: usize) -> AssignmentInput {
 }
 
 /// The input for the next assignment after this one.
-fn after(mut input: AssignmentInput, assigned: &Assigned) -> AssignmentInput {
+fn after(mut input: AssignmentInput, assigned: &Assignments) -> AssignmentInput {
     for (id, member) in &mut input.members {
         member.previous = assigned.get(id).cloned().unwrap_or_default();
     }
     input
 }
 
-fn loads(assigned: &Assigned) -> Vec<usize> {
+fn loads(assigned: &Assignments) -> Vec<usize> {
     assigned.values().map(Partitions::len).collect()
 }
 
-fn moved(before: &Assigned, now: &Assigned) -> usize {
+fn moved(before: &Assignments, now: &Assignments) -> usize {
     now.iter()
         .map(|(id, has)| has.iter().filter(|tp| before.get(id).is_none_or(|had| !had.contains(tp))).count())
         .sum()
@@ -50,7 +50,7 @@ fn moved(before: &Assigned, now: &Assigned) -> usize {
 
 /// Checks that every partition with a subscriber has one owner, which subscribes to it, and that every member
 /// has an entry.
-fn check(input: &AssignmentInput, assigned: &Assigned) {
+fn check(input: &AssignmentInput, assigned: &Assignments) {
     assert!(assigned.keys().eq(input.members.keys()));
     let mut owners: BTreeSet<TopicPartition> = BTreeSet::new();
     for (id, has) in assigned {
@@ -69,7 +69,7 @@ fn check(input: &AssignmentInput, assigned: &Assigned) {
 }
 
 /// Checks that no member can pass a partition to one with two fewer.
-fn check_no_improving_move(input: &AssignmentInput, assigned: &Assigned) {
+fn check_no_improving_move(input: &AssignmentInput, assigned: &Assignments) {
     for (giver, has) in assigned {
         for (topic, _) in has.by_topic() {
             for (taker, other) in

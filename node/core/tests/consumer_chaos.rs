@@ -32,7 +32,7 @@ struct Client {
     alive: bool,
     /// Coordinator that the client uses.
     at: usize,
-    waiting: Option<Waiting>,
+    waiting: Option<PendingRequest>,
     epoch: i32,
     owned: Partitions,
     /// An assignment that the client has received but not applied yet.
@@ -42,7 +42,7 @@ struct Client {
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct PendingRequest {
     reply: ReplyId,
     sent_to: usize,
     epoch: i32,
@@ -212,7 +212,7 @@ impl Chaos {
         let at = self.clients[i].at;
         let epoch = request.epoch;
         let reply = self.world.beat(at, request);
-        self.clients[i].waiting = Some(Waiting { reply, sent_to: at, epoch });
+        self.clients[i].waiting = Some(PendingRequest { reply, sent_to: at, epoch });
         self.clients[i].full = false;
     }
 
@@ -227,8 +227,8 @@ impl Chaos {
                 assert!(response.epoch >= asked_at, "a member's epoch does not go back");
                 client.epoch = response.epoch;
                 if let Some(assignment) = response.assignment {
-                    let answered = agreed_member(&response.member_id, response.epoch, &assignment);
-                    assert!(self.record.contains(&answered), "the coordinator never agreed to {answered:?}");
+                    let received = agreed_member(&response.member_id, response.epoch, &assignment);
+                    assert!(self.record.contains(&received), "the coordinator never agreed to {received:?}");
                     client.pending = Some(assignment);
                 }
             }

@@ -11,7 +11,7 @@ fn none() -> Partitions {
 }
 
 #[test]
-fn the_first_member_gets_everything_in_its_first_answer() {
+fn the_first_member_gets_everything_in_its_first_response() {
     let mut world = World::with_topics(&[("a", 3)]);
     assert_eq!(world.exchange(join("m1", &["a"])), (1, Some(set("a", &[0, 1, 2]))));
     assert_eq!(world.summary(), "1/1 Stable: m1@1 a[0,1,2]");
@@ -19,7 +19,7 @@ fn the_first_member_gets_everything_in_its_first_answer() {
 }
 
 #[test]
-fn a_heartbeat_without_changes_is_answered_at_once_without_a_proposal() {
+fn a_heartbeat_without_changes_gets_its_response_at_once_without_a_proposal() {
     let mut world = World::stable(&[("a", 3)], &["m1", "m2"]);
     let before = world.proposed;
     for member in ["m1", "m2"] {
@@ -92,7 +92,7 @@ fn a_commit_at_another_epoch_is_stale() {
 }
 
 #[test]
-fn a_member_whose_answer_was_lost_may_ask_at_its_previous_epoch() {
+fn a_member_whose_response_was_lost_may_ask_at_its_previous_epoch() {
     let mut world = World::with_topics(&[("a", 4)]);
     world.exchange(join("m1", &["a"]));
     world.exchange(join("m2", &["a"]));
@@ -121,7 +121,7 @@ fn a_member_with_an_invalid_epoch_is_fenced_and_may_join_again() {
 }
 
 #[test]
-fn a_repeated_join_after_a_lost_answer_is_the_same_member() {
+fn a_repeated_join_after_a_lost_response_is_the_same_member() {
     let mut world = World::with_topics(&[("a", 2)]);
     let first = world.exchange(join("m1", &["a"]));
     let proposed = world.proposed;

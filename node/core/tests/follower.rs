@@ -38,7 +38,7 @@ fn asked(start: FollowerStart) -> (Follower, u64) {
     (follower, request.number)
 }
 
-fn answer(number: u64, outcome: FetchOutcome) -> FetchResponse {
+fn response(number: u64, outcome: FetchOutcome) -> FetchResponse {
     FetchResponse { number, leader_epoch: LeaderEpoch(5), outcome }
 }
 
@@ -66,7 +66,7 @@ fn a_request_starts_at_the_log_end_and_acknowledges_the_flushed_end() {
 fn the_log_is_truncated_to_the_smaller_of_the_two_epoch_ends() {
     for (epoch, end, to) in [(3, 6, 6), (3, 7, 7), (2, 5, 4), (1, 3, 3), (1, 4, 4), (0, 2, 0)] {
         let (mut follower, number) = asked(FollowerStart { high_watermark: Offset(0), ..START });
-        let action = follower.answer(&answer(number, diverging(epoch, end)), Offset(0), own_end);
+        let action = follower.handle_response(&response(number, diverging(epoch, end)), Offset(0), own_end);
         assert_eq!(action, Action::Truncate(Truncation { to: Offset(to) }), "epoch {epoch} ends at {end}");
         assert_eq!(follower.request(), None, "first the log");
         follower.truncated(Offset(to), Some(LeaderEpoch(if epoch < 3 { 1 } else { 3 })));
@@ -77,18 +77,21 @@ fn the_log_is_truncated_to_the_smaller_of_the_two_epoch_ends() {
 }
 
 #[test]
-fn an_answer_to_another_request_or_of_another_epoch_is_ignored() {
+fn a_response_to_another_request_or_of_another_epoch_is_ignored() {
     let (mut follower, first) = asked(START);
     follower.disconnected();
     let number = follower.request().expect("disconnected").number;
-    assert_eq!(follower.answer(&answer(first, diverging(1, 4)), Offset(0), own_end), Action::Ignore);
-    let other_epoch = FetchResponse { leader_epoch: LeaderEpoch(4), ..answer(number, diverging(1, 4)) };
-    assert_eq!(follower.answer(&other_epoch, Offset(0), own_end), Action::Ignore);
-    let action = follower.answer(&answer(number, data(8, 0)), Offset(0), own_end);
+    assert_eq!(
+        follower.handle_response(&response(first, diverging(1, 4)), Offset(0), own_end),
+        Action::Ignore
+    );
+    let other_epoch = FetchResponse { leader_epoch: LeaderEpoch(4), ..response(number, diverging(1, 4)) };
+    assert_eq!(follower.handle_response(&other_epoch, Offset(0), own_end), Action::Ignore);
+    let action = follower.handle_response(&response(number, data(8, 0)), Offset(0), own_end);
     assert_eq!(action, Action::Append { base: Offset(8) });
     let _ = follower.appended(Offset(9), Some(LeaderEpoch(5)));
     assert_eq!(
-        follower.answer(&answer(number, diverging(1, 4)), Offset(0), own_end),
+        follower.handle_response(&response(number, diverging(1, 4)), Offset(0), own_end),
         Action::Ignore,
         "answered before"
     );
@@ -97,7 +100,7 @@ fn an_answer_to_another_request_or_of_another_epoch_is_ignored() {
 #[test]
 fn the_high_watermark_follows_the_leaders_up_to_the_own_log_end() {
     let (mut follower, number) = asked(START);
-    let action = follower.answer(&answer(number, data(8, 100)), Offset(0), own_end);
+    let action = follower.handle_response(&response(number, data(8, 100)), Offset(0), own_end);
     assert_eq!(action, Action::Append { base: Offset(8) });
     assert_eq!(follower.high_watermark(), Offset(2), "not before the records are there");
     let learned = follower.appended(Offset(12), Some(LeaderEpoch(5)));
@@ -110,14 +113,17 @@ fn new_offsets_alone_leave_the_request_outstanding() {
     let (mut follower, number) = asked(START);
     let marks = FetchOutcome::OffsetsOnly { high_watermark: Offset(7), log_start: Offset(3) };
     let learned = OffsetChanges { high_watermark: Some(Offset(7)), log_start: Some(Offset(3)) };
-    assert_eq!(follower.answer(&answer(number, marks), Offset(0), own_end), Action::OffsetsChanged(learned));
+    assert_eq!(
+        follower.handle_response(&response(number, marks), Offset(0), own_end),
+        Action::OffsetsChanged(learned)
+    );
     assert_eq!(follower.outstanding(), Some(number));
     assert_eq!(
-        follower.answer(&answer(number, marks), Offset(0), own_end),
+        follower.handle_response(&response(number, marks), Offset(0), own_end),
         Action::OffsetsChanged(OffsetChanges::default())
     );
     assert_eq!(
-        follower.answer(&answer(number, data(8, 7)), Offset(0), own_end),
+        follower.handle_response(&response(number, data(8, 7)), Offset(0), own_end),
         Action::Append { base: Offset(8) }
     );
 }
@@ -127,7 +133,10 @@ fn the_log_start_never_passes_the_own_high_watermark() {
     let (mut follower, number) = asked(START);
     let marks = FetchOutcome::OffsetsOnly { high_watermark: Offset(20), log_start: Offset(15) };
     let learned = OffsetChanges { high_watermark: Some(Offset(8)), log_start: Some(Offset(8)) };
-    assert_eq!(follower.answer(&answer(number, marks), Offset(0), own_end), Action::OffsetsChanged(learned));
+    assert_eq!(
+        follower.handle_response(&response(number, marks), Offset(0), own_end),
+        Action::OffsetsChanged(learned)
+    );
 }
 
 #[test]
@@ -139,13 +148,13 @@ fn a_flush_is_acknowledged_only_under_its_own_epoch_and_truncation() {
     let old_epoch = FlushToken { leader_epoch: LeaderEpoch(4), ..token };
     assert_eq!(follower.flushed(old_epoch, Offset(8)), None);
     assert_eq!(
-        follower.answer(&answer(number, diverging(1, 4)), Offset(0), own_end),
+        follower.handle_response(&response(number, diverging(1, 4)), Offset(0), own_end),
         Action::Truncate(Truncation { to: Offset(4) })
     );
     follower.truncated(Offset(4), Some(LeaderEpoch(1)));
     let number = follower.request().expect("truncated").number;
     assert_eq!(
-        follower.answer(&answer(number, data(4, 0)), Offset(0), own_end),
+        follower.handle_response(&response(number, data(4, 0)), Offset(0), own_end),
         Action::Append { base: Offset(4) }
     );
     let _ = follower.appended(Offset(9), Some(LeaderEpoch(5)));
@@ -160,7 +169,7 @@ fn a_follower_below_the_leaders_log_start_restarts_there() {
     let (mut follower, number) = asked(START);
     let below = FetchOutcome::BelowLogStart { log_start: Offset(30) };
     assert_eq!(
-        follower.answer(&answer(number, below), Offset(0), own_end),
+        follower.handle_response(&response(number, below), Offset(0), own_end),
         Action::Reset { start: Offset(30) }
     );
     follower.truncated(Offset(30), None);
@@ -177,7 +186,7 @@ fn without_a_common_epoch_the_log_restarts_at_the_leaders_log_start() {
     let (mut follower, number) = asked(START);
     let none = FetchOutcome::Diverging { epoch: None, end: Offset(5) };
     assert_eq!(
-        follower.answer(&answer(number, none), Offset(0), own_end),
+        follower.handle_response(&response(number, none), Offset(0), own_end),
         Action::Reset { start: Offset(5) }
     );
 }
@@ -189,7 +198,7 @@ fn records_deleted_by_retention_are_not_truncated_again() {
     let (mut follower, number) = asked(FollowerStart { high_watermark: Offset(5), ..START });
     // Epoch 3 began at 4. Everything below 5 has been deleted since the request, epoch 1 included.
     let own_end = |asked: LeaderEpoch| if asked.0 < 3 { Offset(5) } else { Offset(8) };
-    let action = follower.answer(&answer(number, diverging(2, 6)), Offset(5), own_end);
+    let action = follower.handle_response(&response(number, diverging(2, 6)), Offset(5), own_end);
     assert_eq!(action, Action::Truncate(Truncation { to: Offset(5) }));
     assert_eq!(follower.log_start(), Offset(5));
 }
@@ -208,16 +217,16 @@ fn after_an_unclean_election_a_log_without_matching_records_restarts_at_zero() {
             ..unclean
         };
         let (mut follower, number) = asked(start);
-        let action = follower.answer(&answer(number, diverging(1, end)), Offset(0), own_end);
+        let action = follower.handle_response(&response(number, diverging(1, end)), Offset(0), own_end);
         assert_eq!(action, Action::Reset { start: Offset(0) }, "{end} {log_end}");
         follower.truncated(Offset(0), None);
         assert_eq!((follower.log_start(), follower.flushed_end()), (Offset(0), Offset(0)));
     }
     let (mut follower, number) = asked(unclean);
-    let action = follower.answer(&answer(number, diverging(3, 7)), Offset(0), own_end);
+    let action = follower.handle_response(&response(number, diverging(3, 7)), Offset(0), own_end);
     assert_eq!(action, Action::Truncate(Truncation { to: Offset(7) }), "something is left");
     let (mut follower, number) = asked(FollowerStart { high_watermark: Offset(6), ..deleted });
-    let action = follower.answer(&answer(number, diverging(3, 6)), Offset(0), own_end);
+    let action = follower.handle_response(&response(number, diverging(3, 6)), Offset(0), own_end);
     assert_eq!(action, Action::Truncate(Truncation { to: Offset(6) }), "there is one history only");
 
     let empty = FollowerStart {
@@ -249,18 +258,18 @@ fn the_log_is_never_truncated_below_the_high_watermark() {
     for outcome in [diverging(3, 5), FetchOutcome::Diverging { epoch: None, end: Offset(5) }] {
         let (mut follower, number) = asked(start);
         let told = || {
-            let _ = follower.answer(&answer(number, outcome), Offset(0), own_end);
+            let _ = follower.handle_response(&response(number, outcome), Offset(0), own_end);
         };
         assert!(catch_unwind(AssertUnwindSafe(told)).is_err(), "{outcome:?}");
     }
     let (mut follower, number) = asked(start);
-    let action = follower.answer(&answer(number, diverging(3, 6)), Offset(0), own_end);
+    let action = follower.handle_response(&response(number, diverging(3, 6)), Offset(0), own_end);
     assert_eq!(action, Action::Truncate(Truncation { to: Offset(6) }));
     let six = Offset(6);
     let empty = FollowerStart { log_start: six, log_end: six, last_epoch: None, ..start };
     let (mut follower, number) = asked(empty);
     let none = FetchOutcome::Diverging { epoch: None, end: Offset(5) };
-    let action = follower.answer(&answer(number, none), six, own_end);
+    let action = follower.handle_response(&response(number, none), six, own_end);
     assert_eq!(action, Action::Reset { start: Offset(5) }, "an empty log has nothing to lose");
 }
 
@@ -268,7 +277,7 @@ fn the_log_is_never_truncated_below_the_high_watermark() {
 fn after_an_unclean_election_the_log_may_be_truncated_below_the_high_watermark() {
     let start = FollowerStart { high_watermark: Offset(6), unclean_epoch: LeaderEpoch(4), ..START };
     let (mut follower, number) = asked(start);
-    let action = follower.answer(&answer(number, diverging(3, 5)), Offset(0), own_end);
+    let action = follower.handle_response(&response(number, diverging(3, 5)), Offset(0), own_end);
     assert_eq!(action, Action::Truncate(Truncation { to: Offset(5) }));
     follower.truncated(Offset(5), Some(LeaderEpoch(3)));
     assert_eq!(follower.high_watermark(), Offset(5));
@@ -286,7 +295,7 @@ fn inconsistent_responses_are_retried() {
     ] {
         let (mut follower, number) = asked(START);
         assert_eq!(
-            follower.answer(&answer(number, outcome), Offset(0), own_end),
+            follower.handle_response(&response(number, outcome), Offset(0), own_end),
             Action::Retry,
             "{outcome:?}"
         );

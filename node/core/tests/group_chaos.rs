@@ -50,7 +50,7 @@ impl Client {
 }
 
 /// The sender of a request, to check its response.
-struct Asked {
+struct Requester {
     member_id: Arc<str>,
     instance: Option<Arc<str>>,
     generation: i32,
@@ -58,7 +58,7 @@ struct Asked {
 
 #[derive(Default)]
 struct Record {
-    asked: BTreeMap<ReplyId, Asked>,
+    asked: BTreeMap<ReplyId, Requester>,
     /// (generation, partition) → instance or member, from the responses to members.
     owners: BTreeMap<(i32, u8), Arc<str>>,
     /// Number of responses in the world's log that have been checked.
@@ -94,13 +94,13 @@ impl Protocol<Group> for Chaos {
             State::Out => self.join(i, n),
             State::Joining(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Ok(Answer::Join(response))) => self.sync(i, response, n),
+                Some(Ok(ClassicResponse::Join(response))) => self.sync(i, response, n),
                 Some(Err(error)) => self.refused(i, error),
                 Some(other) => panic!("{other:?}"),
             },
             State::Syncing(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Ok(Answer::Sync(response))) => {
+                Some(Ok(ClassicResponse::Sync(response))) => {
                     self.clients[i].state = State::Member { owned: response.assignment.to_vec() }
                 }
                 Some(Err(error)) => self.refused(i, error),
@@ -133,7 +133,7 @@ impl Protocol<Group> for Chaos {
             self.record.checked += 1;
             match response {
                 Err(_) => {}
-                Ok(Answer::Join(response)) => {
+                Ok(ClassicResponse::Join(response)) => {
                     let mut agreed = self.of_generation(response.generation);
                     assert!(
                         agreed.any(|g| g.members.contains_key(&response.member_id)),
@@ -142,7 +142,7 @@ impl Protocol<Group> for Chaos {
                         response.generation
                     );
                 }
-                Ok(Answer::Sync(response)) => {
+                Ok(ClassicResponse::Sync(response)) => {
                     let asked = &self.record.asked[&reply];
                     let told = |g: &Arc<Group>| {
                         let part = g.members.get(&asked.member_id);
@@ -196,7 +196,7 @@ impl Chaos {
         self.clients[i].state = State::Joining(reply);
     }
 
-    fn sync(&mut self, i: usize, response: JoinAnswer, n: usize) {
+    fn sync(&mut self, i: usize, response: JoinResponse, n: usize) {
         let client = &mut self.clients[i];
         client.member_id = response.member_id.clone();
         client.generation = response.generation.get();
@@ -216,7 +216,7 @@ impl Chaos {
         let generation = client.generation;
         let sent = client.sent_instance(n);
         let reply = self.world.sync_as(at, &member, sent.as_deref(), generation, assignments);
-        self.record.asked.insert(reply, Asked { member_id: member, instance, generation });
+        self.record.asked.insert(reply, Requester { member_id: member, instance, generation });
         self.clients[i].sent_to = at;
         self.clients[i].state = State::Syncing(reply);
     }

@@ -112,7 +112,7 @@ fn only_a_leader_or_a_changed_member_that_joins_again_causes_a_rebalance() {
 }
 
 #[test]
-fn a_member_whose_join_answer_got_lost_gets_it_again() {
+fn a_member_whose_join_response_got_lost_gets_it_again() {
     let mut w = World::new();
     let ids = [w.introduce(0), w.introduce(0)];
     let joins = ids.each_ref().map(|id| w.join(0, dynamic(id)));
@@ -429,7 +429,7 @@ fn a_member_that_changes_its_subscription_during_agreement_waits_for_the_next_ge
 }
 
 #[test]
-fn if_a_leader_syncs_twice_the_first_assignment_wins_and_answers_the_second() {
+fn if_a_leader_syncs_twice_the_first_assignment_wins_and_is_the_response_to_the_second() {
     let mut w = World::new();
     let m1 = w.introduce(0);
     let join = w.join(0, dynamic(&m1));

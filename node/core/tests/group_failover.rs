@@ -104,7 +104,7 @@ fn of_two_coordinators_that_propose_the_same_generation_one_wins_and_the_other_h
     let late = w.proposals.remove(0);
     let stale = Rejection::StaleGeneration(Some(Generation(2)));
     assert_eq!(w.apply(&late.command), rejected(stale.clone()));
-    // The old coordinator learns of the rejection before it sees the reason: no member is answered yet.
+    // The old coordinator learns of the rejection before it sees the reason: no member gets a response yet.
     w.fail(0, late.id, ProposalFailure::Rejected(stale));
     assert!(joins.iter().all(|j| w.waits(*j)));
     w.show(0);

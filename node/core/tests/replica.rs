@@ -1,7 +1,7 @@
 //! The role that a replica takes, given its image, its damage and its earlier roles.
 
 use crate::common::{Cluster, id, tp};
-use strandline_core::partition::RoleChange::{Keep, MarkDamaged, Repair, Take};
+use strandline_core::partition::RoleChange::{Keep, MarkDamaged, Take, TruncateLostEnd};
 use strandline_core::partition::{
     DamageChange, IdleReason, Leader, LeaderConfig, LogState, Replica, Role, RoleChange,
 };
@@ -117,7 +117,7 @@ fn a_leader_begins_with_the_saved_high_watermark_only_until_the_process_has_lear
     let leader = lead(&cluster, &mut one);
     assert_eq!(leader.high_watermark(), Offset(5));
     one.stop_leading(&leader);
-    one.repaired(Offset(0), Offset(3));
+    one.lost_end_truncated(Offset(0), Offset(3));
     report(&mut cluster, 3);
     let leader = lead(&cluster, &mut one);
     assert_eq!((leader.high_watermark(), leader.flush_token().truncations), (Offset(3), 1));
@@ -132,9 +132,9 @@ fn a_damaged_replica_is_repaired_once_its_report_is_in_the_image() {
     assert_eq!(decide(&cluster, 2, &mut two), idle(IdleReason::Damaged));
     report(&mut cluster, 2);
     assert_eq!(decide(&cluster, 1, &mut one), idle(IdleReason::Damaged), "2's report, not its own");
-    assert_eq!(decide(&cluster, 2, &mut two), Repair { follows: true });
-    assert_eq!(decide(&cluster, 2, &mut two), Repair { follows: true }, "the repair has failed");
-    two.repaired(Offset(0), Offset(0));
+    assert_eq!(decide(&cluster, 2, &mut two), TruncateLostEnd { follows: true });
+    assert_eq!(decide(&cluster, 2, &mut two), TruncateLostEnd { follows: true }, "the repair has failed");
+    two.lost_end_truncated(Offset(0), Offset(0));
     assert_eq!(decide(&cluster, 2, &mut two), follows(1, 2));
 }
 
@@ -145,14 +145,14 @@ fn an_old_report_does_not_cover_new_damage() {
     let mut again = damaged(&cluster, 2);
     assert_eq!(decide(&cluster, 2, &mut again), idle(IdleReason::Damaged));
     report(&mut cluster, 2);
-    assert_eq!(decide(&cluster, 2, &mut again), Repair { follows: true });
+    assert_eq!(decide(&cluster, 2, &mut again), TruncateLostEnd { follows: true });
 
     // For damage found during recovery, a report of the previous process does not count.
     cluster.register(2, None);
     let mut recovered = Replica::new(id(2), tp(0), LOG.start, None, true);
     assert_eq!(decide(&cluster, 2, &mut recovered), idle(IdleReason::Damaged));
     report(&mut cluster, 2);
-    assert_eq!(decide(&cluster, 2, &mut recovered), Repair { follows: true });
+    assert_eq!(decide(&cluster, 2, &mut recovered), TruncateLostEnd { follows: true });
 }
 
 #[test]
@@ -185,8 +185,8 @@ fn records_of_a_later_epoch_are_damage_even_directly_after_a_repair() {
         two.image(&cluster.image, Some(cluster.epoch(2)), start_above)
     };
     report(&mut cluster, 2);
-    assert_eq!(decide_with_rot(&cluster, &mut two), Repair { follows: true });
-    two.repaired(Offset(0), Offset(7));
+    assert_eq!(decide_with_rot(&cluster, &mut two), TruncateLostEnd { follows: true });
+    two.lost_end_truncated(Offset(0), Offset(7));
     assert_eq!(decide_with_rot(&cluster, &mut two), MarkDamaged { from: Offset(4) });
     assert_eq!(decide_with_rot(&cluster, &mut two), idle(IdleReason::Damaged));
     assert!(two.take_due_report(cluster.epoch(2), cluster.partition(0), 0), "it needs its own report");

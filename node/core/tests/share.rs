@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use strandline_core::clock::ClockJump;
-use strandline_core::share::{Lock, Now, Outcome, Receipt, RecordFacts, Rules, SharePartition, Stale};
+use strandline_core::share::{
+    Lock, Now, Outcome, Receipt, RecordFacts, Rules, SharePartition, StaleAcknowledgement,
+};
 use strandline_metadata::share::{Due, SharePosition, ShareProgress, ShareSave};
 use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
@@ -85,7 +87,7 @@ impl Leader {
     fn work(&mut self) -> Vec<i64> {
         let receipts = self.fetch(9);
         for receipt in &receipts {
-            self.answer(*receipt, Outcome::Accept).unwrap();
+            self.acknowledge(*receipt, Outcome::Accept).unwrap();
         }
         self.save();
         offsets(&receipts)
@@ -137,7 +139,7 @@ impl Leader {
         receipts.collect()
     }
 
-    fn answer(&mut self, receipt: Receipt, outcome: Outcome) -> Result<(), Stale> {
+    fn acknowledge(&mut self, receipt: Receipt, outcome: Outcome) -> Result<(), StaleAcknowledgement> {
         self.core.acknowledge(&receipt, &outcome, LOCK_MS, self.now)
     }
 }
@@ -167,8 +169,8 @@ fn a_released_record_and_the_successor_of_a_key_wait_for_the_save() {
     let mut leader = Leader::new(Rules { is_ordered: true, ..RULES }, keyed(&[1, 2, 1, 2]));
     let first = leader.fetch(9);
     assert_eq!(offsets(&first), [0, 1]);
-    leader.answer(first[0], Outcome::Accept).unwrap();
-    leader.answer(first[1], RELEASE).unwrap();
+    leader.acknowledge(first[0], Outcome::Accept).unwrap();
+    leader.acknowledge(first[1], RELEASE).unwrap();
     assert_eq!(leader.fetch(9), []);
     leader.save();
     assert_eq!(offsets(&leader.fetch(9)), [1, 2]);
@@ -188,7 +190,7 @@ fn the_backoff_doubles_and_the_last_delivery_is_alone() {
     }
     let last = leader.fetch(9);
     assert_eq!((offsets(&last), last[0].deliveries), (vec![0], 3));
-    leader.answer(last[0], RELEASE).unwrap();
+    leader.acknowledge(last[0], RELEASE).unwrap();
     assert_eq!(leader.core.dead().count(), 0, "no letter before the save");
     leader.save();
     assert_eq!(leader.core.dead().map(|dead| (dead.0, dead.1)).collect::<Vec<_>>(), [(Offset(0), 3)]);
@@ -199,11 +201,11 @@ fn a_clock_that_is_not_confirmed_dates_no_backoff() {
     let mut leader = Leader::new(RULES, keyed(&[1]));
     leader.now = Now { wall_ms: 1 << 40, is_confirmed: false, ..leader.now };
     let receipt = leader.fetch(1)[0];
-    leader.answer(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
+    leader.acknowledge(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
     leader.save();
     leader.pass(101);
     let receipt = leader.fetch(1)[0];
-    leader.answer(receipt, Outcome::Release { delay_ms: Some(500) }).unwrap();
+    leader.acknowledge(receipt, Outcome::Release { delay_ms: Some(500) }).unwrap();
     leader.now = Now { wall_ms: 0, is_confirmed: true, ..leader.now };
     leader.pass(400);
     leader.save();
@@ -239,7 +241,7 @@ fn a_further_jump_shortens_neither_a_delay_nor_a_backoff() {
     leader.jump(600_000);
     leader.send_delayed(1_000);
     let receipt = leader.fetch(9)[0];
-    leader.answer(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
+    leader.acknowledge(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
     leader.save();
     leader.jump(600_000);
     assert_eq!(leader.fetch(9), []);
@@ -279,12 +281,16 @@ fn a_late_receipt_counts_only_while_nobody_else_holds_the_record() {
     leader.pass(LOCK_MS);
     leader.save();
     assert_eq!(offsets(&leader.fetch(1)), [0]);
-    assert_eq!(leader.answer(late[0], Outcome::Accept), Err(Stale::HeldByOther));
-    assert_eq!(leader.answer(late[1], Outcome::Accept), Ok(()));
-    assert_eq!(leader.answer(late[2], Outcome::Renew), Ok(()));
+    assert_eq!(leader.acknowledge(late[0], Outcome::Accept), Err(StaleAcknowledgement::HeldByOther));
+    assert_eq!(leader.acknowledge(late[1], Outcome::Accept), Ok(()));
+    assert_eq!(leader.acknowledge(late[2], Outcome::Renew), Ok(()));
     assert_eq!(leader.fetch(9), []);
-    leader.answer(late[2], RELEASE).unwrap();
-    assert_eq!(leader.answer(late[2], Outcome::Renew), Err(Stale::LockEnded), "the release overtook it");
+    leader.acknowledge(late[2], RELEASE).unwrap();
+    assert_eq!(
+        leader.acknowledge(late[2], Outcome::Renew),
+        Err(StaleAcknowledgement::LockEnded),
+        "the release overtook it"
+    );
     leader.save();
     assert_eq!(leader.fetch(9)[0].deliveries, 2);
 }
@@ -293,7 +299,7 @@ fn a_late_receipt_counts_only_while_nobody_else_holds_the_record() {
 fn new_records_at_the_offsets_of_lost_ones_are_delivered() {
     let mut leader = Leader::new(RULES, keyed(&[1, 2, 3]));
     for receipt in leader.fetch(3) {
-        leader.answer(receipt, Outcome::Accept).unwrap();
+        leader.acknowledge(receipt, Outcome::Accept).unwrap();
     }
     leader.save();
     leader.log.truncate(1);
@@ -311,7 +317,7 @@ fn scattered_finished_records_share_a_range_unless_one_between_them_is_open() {
     leader.core.request_save();
     leader.save();
     for n in [0, 1, 3, 4] {
-        leader.answer(held[n], Outcome::Accept).unwrap();
+        leader.acknowledge(held[n], Outcome::Accept).unwrap();
     }
     let ranges = leader.core.begin_save().unwrap().ranges;
     assert_eq!(ranges, [(Offset(0)..Offset(3), None), (Offset(6)..Offset(9), None)]);
@@ -344,7 +350,7 @@ proptest! {
                     let receipt = held[n.min(held.len() - 1)];
                     let other = [RELEASE, Outcome::Renew][n % 2].clone();
                     let outcome = if kind == 2 { Outcome::Accept } else { other };
-                    if leader.answer(receipt, outcome).is_ok() && kind == 2 {
+                    if leader.acknowledge(receipt, outcome).is_ok() && kind == 2 {
                         accepted.insert(receipt.offset.0 as usize);
                     }
                 }

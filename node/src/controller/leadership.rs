@@ -76,7 +76,7 @@ impl Controller {
         self.propose_and_wait(Command::ElectLeader { tp, kind: Election::To(to) }).await
     }
 
-    /// Returns what an unclean election of this partition could choose, the most complete log first.
+    /// Returns the replicas that an unclean election of this partition could choose, the most complete log first.
     pub async fn unclean_choices(&self, tp: TopicPartition) -> Result<Vec<UncleanChoice>, ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
@@ -205,7 +205,7 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
     if image.broker(to).is_none_or(|broker| broker.fenced) {
         return Some("it is down".to_owned());
     }
-    if let Some(slowness) = image.relief(to) {
+    if let Some(slowness) = image.slowness_or_demotion(to) {
         return Some(format!("it is slow: {slowness}. Wait until it has recovered"));
     }
     if image.refuses_leadership(to) {

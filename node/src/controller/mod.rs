@@ -17,7 +17,7 @@ mod waits;
 mod wording;
 
 pub(crate) use admin::removal_cancelled;
-pub use admin::{Created, NewTopic};
+pub use admin::{CreatedTopic, NewTopic};
 pub use leadership::preferred_leader;
 pub use operations::Move;
 
@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::clock::ClusterClock;
 use strandline_core::controller::{
-    Controller as Core, ControllerConfig, Effect, Heartbeat, HeartbeatVerdict, LogEndReport, ProbeOutcome,
-    Unfit,
+    Controller as Core, ControllerConfig, Effect, HandOverReason, Heartbeat, HeartbeatVerdict, LogEndReport,
+    ProbeOutcome,
 };
 use strandline_metadata::BrokerState;
 use strandline_raft::Leadership;
@@ -74,7 +74,7 @@ pub struct Controller {
     /// When this node last handed the metadata over because it was unfit to lead it ([`Context::now_ms`]).
     handed_over_ms: parking_lot::Mutex<Option<u64>>,
     clocks: parking_lot::Mutex<ClusterClock>,
-    latest_fitness: space::LatestFitness,
+    latest_conditions: space::LatestConditions,
     pending_topics: pending_topics::PendingTopics,
 }
 
@@ -95,7 +95,7 @@ impl Controller {
             next_session: AtomicU64::new(1),
             handed_over_ms: parking_lot::Mutex::default(),
             clocks: parking_lot::Mutex::default(),
-            latest_fitness: space::LatestFitness::default(),
+            latest_conditions: space::LatestConditions::default(),
             pending_topics: pending_topics::PendingTopics::default(),
         })
     }
@@ -300,7 +300,7 @@ impl Controller {
                         cluster_time_ms,
                         log_ends: self.context.log_ends.all(&self.context.raft),
                     };
-                    let _ = replies.try_send(Ok(wire)); // If the queue is full, the next heartbeat is answered.
+                    let _ = replies.try_send(Ok(wire)); // If the queue is full, the next heartbeat gets a response.
                 }
                 effects
             }
@@ -334,7 +334,7 @@ impl Controller {
     /// Whether a majority of the voters responds to pings. This is known well before a session ends.
     fn hears_majority(&self) -> bool {
         let measured = self.context.contacts.measured.lock();
-        let reach = strandline_core::contact::Reach {
+        let reach = strandline_core::contact::Reachability {
             me: self.context.id,
             contacts: &measured.others,
             voters: &measured.voters,
@@ -407,19 +407,19 @@ impl Controller {
     }
 
     /// Hands the metadata to a node that can lead it better, and says why.
-    async fn hand_over(&self, to: BrokerId, reason: Unfit) -> Result<(), String> {
+    async fn hand_over(&self, to: BrokerId, reason: HandOverReason) -> Result<(), String> {
         *self.handed_over_ms.lock() = Some(self.context.now_ms());
         match reason {
-            Unfit::Deaf => tracing::error!(
+            HandOverReason::Deaf => tracing::error!(
                 %to,
                 "the other nodes acknowledge the metadata, but their heartbeats do not arrive at {}; handing the metadata \
                  leadership over. Check whether a firewall or port mapping drops connections to that address",
                 self.context.advertised_peer()
             ),
-            Unfit::Slow => {
+            HandOverReason::Slow => {
                 tracing::warn!(%to, "handing the metadata leadership over because this node is slow")
             }
-            Unfit::Disk => {
+            HandOverReason::Disk => {
                 tracing::warn!(%to, "handing the metadata leadership over because of this node's disk")
             }
         }
@@ -435,7 +435,7 @@ impl Controller {
                 epoch: (reply.broker_epoch != 0).then_some(BrokerEpoch(reply.broker_epoch)),
             },
             Err(ProbeError::NoProcess) => ProbeOutcome::Refused,
-            Err(ProbeError::NoAnswer(_) | ProbeError::Failed(_)) => ProbeOutcome::Unreachable,
+            Err(ProbeError::NoResponse(_) | ProbeError::Failed(_)) => ProbeOutcome::Unreachable,
         }
     }
 }

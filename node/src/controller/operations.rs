@@ -44,7 +44,7 @@ pub struct MoveProgress {
     pub change: Move,
     /// The new replicas are copying. Otherwise the move waits until another one has finished.
     pub copying: bool,
-    /// Bytes that the new replicas still have to copy, if the nodes concerned have answered.
+    /// Bytes that the new replicas still have to copy, if the nodes concerned have responded.
     pub bytes_left: Option<u64>,
     /// Why the partition moves: `restore`, `drain`, or the name of a [`PlacementRule`].
     pub rule: &'static str,
@@ -77,8 +77,8 @@ impl Controller {
             (0..known.partitions).filter(move |number| partition.is_none_or(|only| only == *number));
         let partitions =
             partitions.map(move |number| TopicPartition { topic: id, partition: PartitionId(number) });
-        let fitness = self.fitness(&image).await;
-        let planned = self.plan(move || restoration::plan(&trial, &fitness, partitions)).await?;
+        let conditions = self.conditions(&image).await;
+        let planned = self.plan(move || restoration::plan(&trial, &conditions, partitions)).await?;
         if !dry_run {
             self.propose_all(vec![command]).await?;
         }
@@ -120,8 +120,8 @@ impl Controller {
         }
         let mut moves = vec![];
         if replicas {
-            let fitness = self.fitness(&image).await;
-            let planned = self.plan(move || restoration::plan_drain(&trial, &fitness, id)).await?;
+            let conditions = self.conditions(&image).await;
+            let planned = self.plan(move || restoration::plan_drain(&trial, &conditions, id)).await?;
             if planned.without_room > 0 && !dry_run {
                 return Err(no_room(id, planned.without_room));
             }
@@ -155,31 +155,31 @@ impl Controller {
             commands.push(Command::SetStandby { id, standby: false });
         }
         let image = self.context.image();
-        if image.is_relieved(id) || image.overload(id).is_some() {
+        if image.is_slow_or_demoted(id) || image.overload(id).is_some() {
             let change = strandline_metadata::slow::SlowChange::Forget;
             commands.push(Command::SetSlow { id, change, seen: image.index });
         }
         self.propose_all(commands).await
     }
 
-    /// Returns what a drained node still holds.
+    /// Returns the replicas and leaderships that a drained node still holds.
     pub async fn drain_progress(&self, id: BrokerId) -> DrainProgress {
         let progress = self.removal_progress(id).await;
         if progress.replicas_left == 0 {
             return progress;
         }
         let image = self.context.image();
-        let fitness = self.recent_fitness(&image).await;
-        reassignment::drain_progress_on(&image, &fitness, id)
+        let conditions = self.recent_conditions(&image).await;
+        reassignment::drain_progress_on(&image, &conditions, id)
     }
 
     /// Orders the moves that balancing would make, at once and also of partitions that a person has placed.
     pub async fn rebalance(&self, dry_run: bool) -> Result<Vec<Move>, ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
-        let fitness = self.fitness(&image).await;
+        let conditions = self.conditions(&image).await;
         let now = image.clone();
-        let planned = self.plan(move || plan_moves(&now, &fitness, Scope::ALL)).await?;
+        let planned = self.plan(move || plan_moves(&now, &conditions, Scope::ALL)).await?;
         if !dry_run {
             self.propose_all(planned.iter().flat_map(|change| change.order(&image)).collect()).await?;
         }
@@ -194,7 +194,7 @@ impl Controller {
         self.context.reads.run(compute).await.ok_or(ServeError::ShuttingDown)
     }
 
-    /// The disks of the nodes that answer, with the space that new replicas may take up there if they tell it.
+    /// The disks of the nodes that respond, with the space that new replicas may take up there if they tell it.
     pub(super) async fn disks(&self, image: &Image) -> BTreeMap<BrokerId, (DiskReport, Option<u64>)> {
         let asked = image.brokers.values().filter(|broker| !broker.fenced).map(|broker| async move {
             let ask = async {
@@ -297,7 +297,7 @@ impl Controller {
     }
 
     /// Proposes the commands in as few entries as possible, waits until this node's image shows them, and returns the
-    /// answer to each.
+    /// response to each.
     async fn propose_in_batches(&self, commands: Vec<Command>) -> Result<Vec<Response>, ServeError> {
         let mut responses = Vec::with_capacity(commands.len());
         for batch in commands.chunks(BATCH) {

@@ -8,7 +8,7 @@ use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::controller::restoration::{self, Fitness};
+use strandline_core::controller::restoration::{self, BrokerConditions};
 use strandline_core::controller::space::Space;
 use strandline_core::disk::CALM_MS;
 use strandline_metadata::{Command, Image};
@@ -21,27 +21,27 @@ const FRESH: Duration = Duration::from_secs(3);
 
 /// The latest facts, for requests that come several times a second.
 #[derive(Debug, Default)]
-pub struct LatestFitness(tokio::sync::Mutex<Option<(Instant, Arc<Fitness>)>>);
+pub struct LatestConditions(tokio::sync::Mutex<Option<(Instant, Arc<BrokerConditions>)>>);
 
 impl Controller {
     /// Asks the nodes for the room on their disks and for the sizes of all partitions that have a leader.
-    pub(super) async fn fitness(&self, image: &Image) -> Fitness {
+    pub(super) async fn conditions(&self, image: &Image) -> BrokerConditions {
         let disks = self.disks(image).await;
         let sizes = self.sizes(image).await;
-        fitness_of(image, &disks, &sizes)
+        conditions_of(image, &disks, &sizes)
     }
 
-    /// Like [`Controller::fitness`], but some seconds old.
-    pub(super) async fn recent_fitness(&self, image: &Image) -> Arc<Fitness> {
-        let mut latest = self.latest_fitness.0.lock().await;
-        if let Some((at, fitness)) = &*latest
+    /// Like [`Controller::conditions`], but some seconds old.
+    pub(super) async fn recent_conditions(&self, image: &Image) -> Arc<BrokerConditions> {
+        let mut latest = self.latest_conditions.0.lock().await;
+        if let Some((at, conditions)) = &*latest
             && at.elapsed() < FRESH
         {
-            return fitness.clone();
+            return conditions.clone();
         }
-        let fitness = Arc::new(self.fitness(image).await);
-        *latest = Some((Instant::now(), fitness.clone()));
-        fitness
+        let conditions = Arc::new(self.conditions(image).await);
+        *latest = Some((Instant::now(), conditions.clone()));
+        conditions
     }
 
     /// Sizes of the logs of leaders and of new replicas.
@@ -66,8 +66,8 @@ impl Controller {
             return Ok(());
         }
         let trial = operations::try_out(&image, &Command::SetDraining { id, draining: true })?;
-        let fitness = self.fitness(&image).await;
-        let planned = self.plan(move || restoration::plan_drain(&trial, &fitness, id)).await?;
+        let conditions = self.conditions(&image).await;
+        let planned = self.plan(move || restoration::plan_drain(&trial, &conditions, id)).await?;
         match planned.without_room {
             0 => Ok(()),
             without_room => Err(no_room(id, without_room)),
@@ -87,13 +87,13 @@ impl Controller {
         if copies.is_empty() {
             return Ok(());
         }
-        let fitness = self.recent_fitness(image).await;
+        let conditions = self.recent_conditions(image).await;
         let mut needed = BTreeMap::<BrokerId, u64>::new();
         for (tp, id) in copies {
-            *needed.entry(id).or_default() += fitness.space.size(tp);
+            *needed.entry(id).or_default() += conditions.space.size(tp);
         }
         for (id, bytes) in needed {
-            if let Some(room) = fitness.space.room(id).filter(|room| bytes > *room) {
+            if let Some(room) = conditions.space.room(id).filter(|room| bytes > *room) {
                 return Err(ServeError::InvalidRequest(format!(
                     "the disk of node {id} has no room: {} must be copied there, and it can take {}; free space, or choose \
                      another node",
@@ -102,7 +102,7 @@ impl Controller {
                 )));
             }
             // The controller would cancel the order, however small the copy is.
-            if fitness.full.contains(&id) {
+            if conditions.full.contains(&id) {
                 return Err(ServeError::InvalidRequest(format!(
                     "node {id} takes no copies: its disk is nearly full or does not respond, or was so within the last {} s; \
                      wait until `strandline cluster status` shows no problem with its disk, or choose another node",
@@ -115,32 +115,32 @@ impl Controller {
 }
 
 /// Judges disks as the controller does.
-fn fitness_of(
+fn conditions_of(
     image: &Image,
     disks: &BTreeMap<BrokerId, (DiskReport, Option<u64>)>,
     sizes: &BTreeMap<(TopicPartition, BrokerId), u64>,
-) -> Fitness {
-    let mut fitness = Fitness::of(image);
+) -> BrokerConditions {
+    let mut conditions = BrokerConditions::of(image);
     for (id, (disk, room)) in disks {
         // A newer release may know more that is wrong with a disk, so the number counts and not its meaning.
         let health = DiskHealth::try_from(disk.health).unwrap_or(DiskHealth::DiskSlow);
         if health != DiskHealth::DiskHealthy {
-            fitness.unfit.insert(*id);
+            conditions.ineligible.insert(*id);
         }
         let is_full =
             matches!(health, DiskHealth::DiskNearlyFull | DiskHealth::DiskFull | DiskHealth::DiskStalled);
         if is_full || health == DiskHealth::DiskSlow && *room == Some(0) {
-            fitness.full.insert(*id);
+            conditions.full.insert(*id);
         }
         if health == DiskHealth::DiskFull {
-            fitness.refusing.insert(*id);
+            conditions.refusing.insert(*id);
         }
     }
     let room = disks.iter().filter_map(|(id, (_, room))| Some((*id, (*room)?))).collect();
     let moving = image.partitions.iter().filter(|(_, partition)| partition.reassignment.is_some());
     let moving = moving.map(|(tp, _)| *tp).chain(image.new_replicas.keys().copied());
     let moving: BTreeSet<TopicPartition> = moving.collect();
-    Fitness { space: Space::new(image, room, sizes, moving), ..fitness }
+    BrokerConditions { space: Space::new(image, room, sizes, moving), ..conditions }
 }
 
 /// The refusal of a command that moves all replicas off a node.

@@ -1,4 +1,5 @@
-//! Why work on replicas stands still, and what ends that. Every command that follows an order shows these reasons.
+//! The reasons why work on replicas makes no progress, and their remedies. Every command that follows an order shows
+//! these reasons.
 //!
 //! A partition has work while it moves, has another number of replicas than intended, has a replica on a draining
 //! node or one that runs and is not in sync, or is led by a node that is drained of its leaders.
@@ -8,7 +9,7 @@ use super::wording::{list_nodes, list_partitions};
 use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_core::controller::restoration::{self, Fitness};
+use strandline_core::controller::restoration::{self, BrokerConditions};
 use strandline_core::controller::{ControllerConfig, reassignment};
 use strandline_metadata::{Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
@@ -122,8 +123,8 @@ fn start(ids: &[BrokerId]) -> String {
 type Waits = BTreeMap<Obstacle, Vec<TopicPartition>>;
 
 impl Controller {
-    /// Returns what work on replicas waits for, the most urgent first, if the request asks for that. It leaves out the
-    /// topics that the caller may not see.
+    /// Returns the obstacles to work on replicas, the most urgent first, if the request asks for that. It leaves out
+    /// the topics that the caller may not see.
     pub async fn waits(
         &self,
         request: v1::ListMovesRequest,
@@ -182,9 +183,9 @@ impl Controller {
         if unfinished.is_empty() {
             return Ok(Waits::new());
         }
-        let fitness = self.recent_fitness(image).await;
+        let conditions = self.recent_conditions(image).await;
         let image = image.clone();
-        self.plan(move || waits_of(&image, &fitness, &unfinished)).await
+        self.plan(move || waits_of(&image, &conditions, &unfinished)).await
     }
 }
 
@@ -203,14 +204,14 @@ fn needs_plan(image: &Image, tp: TopicPartition, partition: &Partition) -> bool 
         || partition.reassignment.is_none() && target.len() != image.intended_replicas(tp)
 }
 
-fn waits_of(image: &Image, fitness: &Fitness, unfinished: &[TopicPartition]) -> Waits {
-    let planned = restoration::plan(image, fitness, unfinished.iter().copied()).into_iter().collect();
+fn waits_of(image: &Image, conditions: &BrokerConditions, unfinished: &[TopicPartition]) -> Waits {
+    let planned = restoration::plan(image, conditions, unfinished.iter().copied()).into_iter().collect();
     let copying = image.new_replicas.keys().filter(|tp| reassignment::copies(image, **tp)).count();
     let has_free_slot = copying < ControllerConfig::default().max_moves;
-    let survey = Survey { image, fitness, planned, has_free_slot };
+    let facts = ClusterFacts { image, conditions, planned, has_free_slot };
     let mut waits = Waits::new();
     for tp in unfinished {
-        if let Some(obstacle) = survey.obstacle(*tp) {
+        if let Some(obstacle) = facts.obstacle(*tp) {
             waits.entry(obstacle).or_default().push(*tp);
         }
     }
@@ -218,15 +219,15 @@ fn waits_of(image: &Image, fitness: &Fitness, unfinished: &[TopicPartition]) -> 
 }
 
 /// The facts from which the controller takes its next steps.
-struct Survey<'a> {
+struct ClusterFacts<'a> {
     image: &'a Image,
-    fitness: &'a Fitness,
+    conditions: &'a BrokerConditions,
     /// The targets that the controller would choose now.
     planned: BTreeMap<TopicPartition, Vec<BrokerId>>,
     has_free_slot: bool,
 }
 
-impl Survey<'_> {
+impl ClusterFacts<'_> {
     /// Returns `None` if the partition's work goes on, or is about to.
     fn obstacle(&self, tp: TopicPartition) -> Option<Obstacle> {
         let image = self.image;
@@ -359,7 +360,8 @@ impl Survey<'_> {
     }
 
     fn full_disks(&self, among: &[BrokerId]) -> Option<Obstacle> {
-        let full: Vec<BrokerId> = among.iter().copied().filter(|id| self.fitness.full.contains(id)).collect();
+        let full: Vec<BrokerId> =
+            among.iter().copied().filter(|id| self.conditions.full.contains(id)).collect();
         if full.is_empty() { None } else { Some(Obstacle::DisksFull(full)) }
     }
 }

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use strandline_core::group::classic::{Answer, GroupLimits, GroupState};
+use strandline_core::group::classic::{ClassicResponse, GroupLimits, GroupState};
 use strandline_core::group::consumer::{
-    ConsumerGroupLimits, ConsumerGroupState, HeartbeatAnswer, HeartbeatResult,
+    ConsumerGroupLimits, ConsumerGroupState, HeartbeatResponse, HeartbeatResult,
 };
 use strandline_core::group::{Effect, GroupError, Now, ProposalFailure, ProposalId, ReplyId};
 use strandline_metadata::{Command, Image, Rejection};
@@ -29,21 +29,21 @@ impl std::fmt::Debug for Cell {
 pub(super) struct CellState {
     /// `None` once emptied. That happens only to a cell that can no longer be found, so a task that holds it
     /// looks the group up again.
-    pub group: Option<Coordinated>,
+    pub group: Option<ProtocolState>,
     pub waiting: BTreeMap<ReplyId, Waiter>,
     /// Monotonic time of the group's last commit of offsets through this cell.
     pub last_commit_ms: Option<u64>,
     /// Number of states that the cell has held. Failures of one state's proposals do not concern the next.
     incarnation: u64,
-    proposing: Proposing,
+    proposals: PendingProposals,
 }
 
 /// The commands that wait for Raft, each with its incarnation and its latest id. A group repeats a command whose effect
 /// is late. On a slow cluster the copy would take a commit of its own, for which the group's next command waits.
 #[derive(Default)]
-struct Proposing(Vec<(u64, Command, ProposalId)>);
+struct PendingProposals(Vec<(u64, Command, ProposalId)>);
 
-impl Proposing {
+impl PendingProposals {
     fn position(&self, incarnation: u64, command: &Command) -> Option<usize> {
         self.0.iter().position(|(of, known, _)| *of == incarnation && known == command)
     }
@@ -66,19 +66,19 @@ impl Proposing {
 }
 
 /// State of a group. A group has the protocol of its members; an empty one takes that of the next member.
-pub(super) enum Coordinated {
+pub(super) enum ProtocolState {
     Classic(GroupState),
     Consumer(ConsumerGroupState),
 }
 
 pub(super) enum Waiter {
-    Classic(oneshot::Sender<Result<Answer, GroupError>>),
+    Classic(oneshot::Sender<Result<ClassicResponse, GroupError>>),
     Consumer(oneshot::Sender<HeartbeatResult>),
 }
 
 pub(super) enum Effects {
-    Classic(Vec<Effect<Answer>>),
-    Consumer(Vec<Effect<HeartbeatAnswer>>),
+    Classic(Vec<Effect<ClassicResponse>>),
+    Consumer(Vec<Effect<HeartbeatResponse>>),
 }
 
 #[derive(Clone, Debug)]
@@ -89,13 +89,13 @@ pub(super) struct Limits {
 
 impl Cell {
     pub fn adopt(name: &Arc<str>, image: &Image, limits: &Limits, now: Now) -> Arc<Cell> {
-        let group = Some(Coordinated::adopt(name, image, limits, now));
+        let group = Some(ProtocolState::adopt(name, image, limits, now));
         let state = CellState {
             group,
             waiting: BTreeMap::new(),
             last_commit_ms: None,
             incarnation: 0,
-            proposing: Proposing::default(),
+            proposals: PendingProposals::default(),
         };
         Arc::new(Cell { name: name.clone(), state: Mutex::new(state) })
     }
@@ -107,7 +107,7 @@ impl CellState {
     fn contain<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> T,
-        adopt: impl FnOnce() -> Coordinated,
+        adopt: impl FnOnce() -> ProtocolState,
     ) -> Option<T> {
         let result = catch_unwind(AssertUnwindSafe(|| work(self)));
         if result.is_err() {
@@ -120,7 +120,7 @@ impl CellState {
     }
 }
 
-impl Coordinated {
+impl ProtocolState {
     fn adopt(name: &Arc<str>, image: &Image, limits: &Limits, now: Now) -> Self {
         match image.consumer_groups.get(name) {
             Some(_) => Self::consumer(name, image, limits, now),
@@ -205,7 +205,7 @@ impl Groups {
                 "the group's coordinator panicked, which is a bug; the group continues from its committed state"
             );
             let image = self.shared.lock().image.clone().unwrap_or_default();
-            Coordinated::adopt(&cell.name, &image, &self.limits, self.now())
+            ProtocolState::adopt(&cell.name, &image, &self.limits, self.now())
         })
     }
 
@@ -244,10 +244,10 @@ impl Groups {
 
     /// Proposes a command. Success shows in the image; a failure is reported to the group.
     fn propose(self: &Arc<Self>, cell: &Arc<Cell>, state: &mut CellState, id: ProposalId, command: Command) {
-        if !state.proposing.begin(state.incarnation, &command, id) {
+        if !state.proposals.begin(state.incarnation, &command, id) {
             return;
         }
-        let image = self.image_here().unwrap_or_default();
+        let image = self.applied_image().unwrap_or_default();
         let decision = image.coordinated(self.context.id, &cell.name, command.clone());
         let groups = self.clone();
         let cell = cell.clone();
@@ -256,7 +256,7 @@ impl Groups {
             let outcome = groups.context.metadata.propose(decision, PROPOSE_DEADLINE).await;
             groups.report_if_full(&cell.name, &outcome);
             let mut state = cell.state.lock();
-            let id = state.proposing.end(incarnation, &command).unwrap_or(id);
+            let id = state.proposals.end(incarnation, &command).unwrap_or(id);
             let failure = match outcome {
                 Ok(_) => return,
                 // The group has moved, as the image will show.
@@ -276,7 +276,7 @@ impl Groups {
     }
 
     /// Replaces the group's state by one of the other protocol. Waiting members are told to ask again.
-    pub(super) fn replace(self: &Arc<Self>, cell: &Arc<Cell>, state: &mut CellState, next: Coordinated) {
+    pub(super) fn replace(self: &Arc<Self>, cell: &Arc<Cell>, state: &mut CellState, next: ProtocolState) {
         if let Some(before) = state.group.replace(next) {
             self.carry_out(cell, state, before.unload());
         }
@@ -291,8 +291,8 @@ impl Groups {
             let now = self.now();
             if group.is_superseded(name, image) {
                 let next = match group {
-                    Coordinated::Classic(_) => Coordinated::consumer(name, image, &self.limits, now),
-                    Coordinated::Consumer(_) => Coordinated::classic(name, image, &self.limits, now),
+                    ProtocolState::Classic(_) => ProtocolState::consumer(name, image, &self.limits, now),
+                    ProtocolState::Consumer(_) => ProtocolState::classic(name, image, &self.limits, now),
                 };
                 return self.replace(cell, state, next);
             }
@@ -317,13 +317,13 @@ mod tests {
     #[test]
     fn a_repeated_command_takes_the_outcome_of_its_running_copy() {
         let [one, other] = [1, 2].map(|count| Command::AllocateProducerIds { count });
-        let mut proposing = Proposing::default();
-        assert!(proposing.begin(0, &one, ProposalId(1)));
-        assert!(!proposing.begin(0, &one, ProposalId(2)));
-        assert!(proposing.begin(0, &other, ProposalId(3)));
-        assert!(proposing.begin(1, &one, ProposalId(4)));
-        assert_eq!(proposing.end(0, &one), Some(ProposalId(2)));
-        assert!(proposing.begin(0, &one, ProposalId(5)));
+        let mut proposals = PendingProposals::default();
+        assert!(proposals.begin(0, &one, ProposalId(1)));
+        assert!(!proposals.begin(0, &one, ProposalId(2)));
+        assert!(proposals.begin(0, &other, ProposalId(3)));
+        assert!(proposals.begin(1, &one, ProposalId(4)));
+        assert_eq!(proposals.end(0, &one), Some(ProposalId(2)));
+        assert!(proposals.begin(0, &one, ProposalId(5)));
     }
 
     #[test]
@@ -336,10 +336,10 @@ mod tests {
         let mut state = cell.state.lock();
         let (tx, mut waiting) = oneshot::channel();
         state.waiting.insert(ReplyId(1), Waiter::Classic(tx));
-        let adopt = || Coordinated::consumer(&name, &image, &limits, now);
+        let adopt = || ProtocolState::consumer(&name, &image, &limits, now);
         let outcome = state.contain(|_| panic!("a bug in the coordinator of one group"), adopt);
         assert_eq!(outcome, None::<()>);
-        assert!(matches!(state.group, Some(Coordinated::Consumer(_))));
+        assert!(matches!(state.group, Some(ProtocolState::Consumer(_))));
         assert_eq!(waiting.try_recv(), Err(oneshot::error::TryRecvError::Closed), "the member asks again");
         assert_eq!(state.contain(|state| state.incarnation, adopt), Some(1));
     }

@@ -1,7 +1,7 @@
 //! Groups of the consumer protocol (KIP-848): heartbeats and descriptions.
 
 use super::Groups;
-use super::cell::{Coordinated, Effects, Waiter};
+use super::cell::{Effects, ProtocolState, Waiter};
 use crate::config::NodeConfig;
 use crate::error::ServeError;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_core::group::classic::{GroupDescription, MemberDescription};
 use strandline_core::group::consumer::{
-    ConsumerGroupDescription, HeartbeatAnswer, HeartbeatRequest, HeartbeatResult, JOIN_EPOCH,
+    ConsumerGroupDescription, HeartbeatRequest, HeartbeatResponse, HeartbeatResult, JOIN_EPOCH,
 };
 use strandline_core::group::{GroupError, GroupPhase, ReplyId};
 use strandline_metadata::share::ConsumerTimeouts;
@@ -18,8 +18,8 @@ use strandline_record::Generation;
 use strandline_wire::assign::{Assignment, Subscription};
 use tokio::sync::oneshot;
 
-/// Time limit for a heartbeat. Clients give up after 30 s (Kafka's `request.timeout.ms`), so they get an
-/// answer before.
+/// Time limit for a heartbeat. Clients give up after 30 s (Kafka's `request.timeout.ms`), so they get a response before
+/// that.
 pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_secs(10);
 
 impl NodeConfig {
@@ -41,7 +41,7 @@ impl Groups {
         self: &Arc<Self>,
         group: &str,
         request: HeartbeatRequest,
-    ) -> Result<HeartbeatAnswer, ServeError> {
+    ) -> Result<HeartbeatResponse, ServeError> {
         if request.epoch == JOIN_EPOCH {
             self.check_not_share_group(group).await?;
             self.migrate(group).await?;
@@ -50,7 +50,7 @@ impl Groups {
         // The change may be committed, now or later: the member repeats its full heartbeat.
         let timed_out =
             || ServeError::ClusterNotReady("the change of the group is not committed yet".to_owned());
-        self.await_answer(group, response, HEARTBEAT_WAIT, timed_out).await
+        self.await_response(group, response, HEARTBEAT_WAIT, timed_out).await
     }
 
     fn ask_consumer_group(
@@ -61,18 +61,18 @@ impl Groups {
         let reply = ReplyId(self.next_reply.fetch_add(1, Ordering::Relaxed));
         let (tx, rx) = oneshot::channel();
         self.on_cell(group, |cell, state, now| {
-            let image = self.image_here()?;
-            if let Some(Coordinated::Classic(classic)) = &state.group {
+            let image = self.applied_image()?;
+            if let Some(ProtocolState::Classic(classic)) = &state.group {
                 match (classic.is_idle(), request.epoch) {
                     (true, _) => {}
                     (false, JOIN_EPOCH) => return Err(protocol_changing()),
                     // The member was absent for so long that the group has changed its protocol since.
                     (false, _) => return Err(ServeError::Group(GroupError::UnknownMemberId)),
                 }
-                let next = Coordinated::consumer(&group.into(), &image, &self.limits, now);
+                let next = ProtocolState::consumer(&group.into(), &image, &self.limits, now);
                 self.replace(cell, state, next);
             }
-            let Some(Coordinated::Consumer(consumers)) = state.group.as_mut() else {
+            let Some(ProtocolState::Consumer(consumers)) = state.group.as_mut() else {
                 unreachable!("just made one, and a cell in use has a group")
             };
             let effects = consumers.heartbeat(request, reply, &image, now);
@@ -90,7 +90,7 @@ impl Groups {
         group: &str,
     ) -> Result<Option<ConsumerGroupDescription>, ServeError> {
         self.on_cell(group, |_, state, _| match &state.group {
-            Some(Coordinated::Consumer(state)) => {
+            Some(ProtocolState::Consumer(state)) => {
                 Some(state.describe()).filter(|d| d.phase != GroupPhase::Dead)
             }
             _ => None,
@@ -146,6 +146,6 @@ pub(super) fn assignment_bytes(assigned: &Partitions, image: &Image) -> Arc<[u8]
 
 /// Error of a classic request to a group that uses the consumer protocol.
 pub(super) fn not_classic(joins: bool) -> ServeError {
-    // A member that joins a group with members was answered before.
+    // A member that joins a group with members has got its response before.
     if joins { protocol_changing() } else { ServeError::Group(GroupError::UnknownMemberId) }
 }

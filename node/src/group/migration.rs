@@ -9,7 +9,7 @@
 //! nothing extra is stored, and older nodes can apply the changes. User data in assignments would be lost, so it
 //! prevents the conversion.
 
-use super::cell::{Coordinated, Effects, Waiter};
+use super::cell::{Effects, ProtocolState, Waiter};
 use super::consumer::{HEARTBEAT_WAIT, assignment_bytes, protocol_changing};
 use super::{Groups, coordinates};
 use crate::env::metadata::PROPOSE_DEADLINE;
@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_core::group::classic::{JoinAnswer, JoinRequest, SyncAnswer, SyncRequest};
+use strandline_core::group::classic::{JoinRequest, JoinResponse, SyncRequest, SyncResponse};
 use strandline_core::group::consumer::{
-    ClassicJoin, ClassicMember, ConsumerGroupState, HeartbeatAnswer, migration,
+    ClassicJoin, ClassicMember, ConsumerGroupState, HeartbeatResponse, migration,
 };
 use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId};
 use strandline_metadata::{Group, GroupMember, Image, Partitions, Response};
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 impl Groups {
     /// Converts a classic group with members to the consumer protocol, if that is possible.
     pub(super) async fn migrate(self: &Arc<Self>, group: &str) -> Result<(), ServeError> {
-        let image = self.image_here()?;
+        let image = self.applied_image()?;
         let Some(classic) = image.groups.get(group).filter(|classic| !classic.members.is_empty()) else {
             return Ok(());
         };
@@ -46,7 +46,7 @@ impl Groups {
         }
         let members = read_members(classic, &image).ok_or(ServeError::Group(GroupError::OtherProtocol))?;
         let is_stable = self.on_cell(group, |_, state, _| match &state.group {
-            Some(Coordinated::Classic(state)) => state.kafka_phase() == GroupPhase::Stable,
+            Some(ProtocolState::Classic(state)) => state.kafka_phase() == GroupPhase::Stable,
             _ => true,
         })?;
         if !classic.assigned || !is_stable {
@@ -62,7 +62,9 @@ impl Groups {
         }
         tracing::info!(group, "the group switched to the consumer protocol and keeps its classic members");
         let seen = async {
-            while self.on_cell(group, |_, state, _| matches!(&state.group, Some(Coordinated::Classic(_))))? {
+            while self
+                .on_cell(group, |_, state, _| matches!(&state.group, Some(ProtocolState::Classic(_))))?
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
@@ -75,11 +77,11 @@ impl Groups {
     fn with_consumers<T>(
         self: &Arc<Self>,
         group: &str,
-        decide: impl FnOnce(&mut ConsumerGroupState, &Image, Now) -> (T, Vec<Effect<HeartbeatAnswer>>),
+        decide: impl FnOnce(&mut ConsumerGroupState, &Image, Now) -> (T, Vec<Effect<HeartbeatResponse>>),
     ) -> Result<Option<T>, ServeError> {
         self.on_cell(group, |cell, state, now| {
-            let image = self.image_here()?;
-            let Some(Coordinated::Consumer(consumers)) = state.group.as_mut() else { return Ok(None) };
+            let image = self.applied_image()?;
+            let Some(ProtocolState::Consumer(consumers)) = state.group.as_mut() else { return Ok(None) };
             if consumers.is_idle() {
                 return Ok(None);
             }
@@ -94,7 +96,7 @@ impl Groups {
         self: &Arc<Self>,
         group: &str,
         request: JoinRequest,
-    ) -> Result<Result<JoinAnswer, JoinRequest>, ServeError> {
+    ) -> Result<Result<JoinResponse, JoinRequest>, ServeError> {
         if self.with_consumers(group, |_, _, _| ((), Vec::new()))?.is_none() {
             return Ok(Err(request));
         }
@@ -112,8 +114,8 @@ impl Groups {
         let reply = ReplyId(self.next_reply.fetch_add(1, Ordering::Relaxed));
         let (tx, rx) = oneshot::channel();
         let asked = self.on_cell(group, |cell, state, now| {
-            let image = self.image_here()?;
-            let Some(Coordinated::Consumer(consumers)) = state.group.as_mut() else {
+            let image = self.applied_image()?;
+            let Some(ProtocolState::Consumer(consumers)) = state.group.as_mut() else {
                 return Err(protocol_changing());
             };
             let join = ClassicJoin {
@@ -138,8 +140,8 @@ impl Groups {
         asked?;
         let timed_out = || ServeError::Group(GroupError::RebalanceInProgress);
         let response =
-            self.await_answer(group, rx, HEARTBEAT_WAIT, timed_out).await.map_err(as_classic_error)?;
-        Ok(Ok(JoinAnswer {
+            self.await_response(group, rx, HEARTBEAT_WAIT, timed_out).await.map_err(as_classic_error)?;
+        Ok(Ok(JoinResponse {
             generation: Generation(response.epoch),
             protocol_type: request.protocol_type,
             protocol,
@@ -156,7 +158,7 @@ impl Groups {
         self: &Arc<Self>,
         group: &str,
         request: &SyncRequest,
-    ) -> Result<Option<SyncAnswer>, ServeError> {
+    ) -> Result<Option<SyncResponse>, ServeError> {
         let instance = request.instance_id.as_deref();
         let synced = self.with_consumers(group, |consumers, image, now| {
             let assigned = consumers.classic_sync(&request.member_id, instance, request.generation, now);
@@ -165,7 +167,7 @@ impl Groups {
         })?;
         let Some(synced) = synced else { return Ok(None) };
         let assignment = synced.map_err(|error| self.refused(group, error))?;
-        Ok(Some(SyncAnswer {
+        Ok(Some(SyncResponse {
             protocol_type: request.protocol_type.clone().unwrap_or_else(|| CONSUMER.into()),
             protocol: request.protocol.clone().unwrap_or_default(),
             assignment,

@@ -1,11 +1,12 @@
 //! Coordination of consumer groups on this node: connects clients and Raft with the deciding `core::group`.
 //!
-//! A cell holds one group's state, of either protocol, while this node coordinates it. Requests lock the
-//! cell, let the core decide, and carry out the effects: answers to waiting members, and proposals to Raft.
-//! Committed changes come back through the image ([`Groups::apply`]), in image order.
+//! A cell holds one group's state, of either protocol, while this node coordinates it. Requests lock the cell, let the
+//! core decide, and carry out the effects: responses to waiting members, and proposals to Raft. Committed changes come
+//! back through the image ([`Groups::apply`]), in image order.
 //!
-//! A node's own deafness is not the silence of its members. While it is cut off it coordinates no group, so that members get
-//! whole sessions when it returns, as after a failover. Their time stands still while the process is paused.
+//! A node that cannot receive heartbeats must not expel members for their silence. While it is cut off it coordinates
+//! no group, so that members get whole sessions when it returns, as after a failover. Their time stands still while the
+//! process is paused.
 //!
 //! A panic in the core ends only the work on that group, which then continues from its committed state. Members keep
 //! their partitions, and waiting requests are sent again. The request that caused the panic gets an error that clients
@@ -38,7 +39,7 @@ pub use share::{Membership, ShareHeartbeat, ShareMembers, check_share_ids, share
 use crate::context::Context;
 use crate::context::clock_watch::ClockWatch;
 use crate::error::ServeError;
-use cell::{Cell, CellState, Coordinated, Effects, Limits, Waiter, with_members};
+use cell::{Cell, CellState, Effects, Limits, ProtocolState, Waiter, with_members};
 use owners::GroupOwners;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,11 +49,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::group::classic::{
-    Answer, GroupDescription, GroupLimits, GroupState, JoinAnswer, JoinRequest, SyncAnswer, SyncRequest,
+    ClassicResponse, GroupDescription, GroupLimits, GroupState, JoinRequest, JoinResponse, SyncRequest,
+    SyncResponse,
 };
 use strandline_core::group::consumer::{ConsumerGroupLimits, phase_of};
 use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId, coordinator_for};
-use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Limit, Owner};
 use strandline_metadata::machine::check_group_id;
 use strandline_metadata::{CommittedOffset, Delta, Group, Image};
 use strandline_record::{BrokerId, Generation, TopicPartition};
@@ -72,7 +74,7 @@ pub struct Groups {
     owners: GroupOwners,
     context: Arc<Context>,
     limits: Limits,
-    shared: Mutex<Shared>,
+    shared: Mutex<GroupTable>,
     next_reply: AtomicU64,
     expiry: Mutex<ClockWatch>,
     /// Whether this node was left behind by the cluster at the last tick.
@@ -80,7 +82,7 @@ pub struct Groups {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct GroupTable {
     image: Option<Arc<Image>>,
     cells: BTreeMap<Arc<str>, Arc<Cell>>,
 }
@@ -159,10 +161,10 @@ impl Groups {
     fn with<T>(
         self: &Arc<Self>,
         group: &str,
-        decide: impl FnOnce(&mut GroupState, Now) -> (T, Vec<Effect<Answer>>),
+        decide: impl FnOnce(&mut GroupState, Now) -> (T, Vec<Effect<ClassicResponse>>),
     ) -> Result<T, ServeError> {
         self.on_cell(group, |cell, state, now| {
-            let Some(Coordinated::Classic(classic)) = state.group.as_mut() else {
+            let Some(ProtocolState::Classic(classic)) = state.group.as_mut() else {
                 return Err(consumer::not_classic(false));
             };
             let (value, effects) = decide(classic, now);
@@ -172,7 +174,7 @@ impl Groups {
     }
 
     /// Returns the image last applied here.
-    fn image_here(&self) -> Result<Arc<Image>, ServeError> {
+    fn applied_image(&self) -> Result<Arc<Image>, ServeError> {
         let image = self.shared.lock().image.clone();
         image.ok_or_else(|| ServeError::ClusterNotReady("this node is still starting".to_owned()))
     }
@@ -233,7 +235,7 @@ impl Groups {
         }
         for cell in assigning {
             self.contain(&cell, &mut cell.state.lock(), |state| {
-                if let Some(Coordinated::Consumer(group)) = state.group.as_mut() {
+                if let Some(ProtocolState::Consumer(group)) = state.group.as_mut() {
                     let effects = group.topics_changed(image, self.now());
                     self.carry_out(&cell, state, Effects::Consumer(effects));
                 }
@@ -286,7 +288,7 @@ impl Groups {
         let cells: Vec<(Arc<str>, Arc<Cell>)> =
             self.shared.lock().cells.iter().map(|(name, cell)| (name.clone(), cell.clone())).collect();
         let now = self.now();
-        let Ok(image) = self.image_here() else { return };
+        let Ok(image) = self.applied_image() else { return };
         self.expire_offsets(&image, self.context.now_ms());
         self.share_members.tick();
         for (name, cell) in cells {
@@ -294,7 +296,8 @@ impl Groups {
                 let Some(group) = state.group.as_mut() else { return };
                 let effects = group.tick(&image, now);
                 self.carry_out(&cell, state, effects);
-                let idle = state.waiting.is_empty() && state.group.as_ref().is_some_and(Coordinated::is_idle);
+                let idle =
+                    state.waiting.is_empty() && state.group.as_ref().is_some_and(ProtocolState::is_idle);
                 if idle {
                     self.forget(&name, &cell);
                     state.group = None;
@@ -313,7 +316,11 @@ impl Groups {
 
     // ---- requests ----
 
-    pub async fn join(self: &Arc<Self>, group: &str, request: JoinRequest) -> Result<JoinAnswer, ServeError> {
+    pub async fn join(
+        self: &Arc<Self>,
+        group: &str,
+        request: JoinRequest,
+    ) -> Result<JoinResponse, ServeError> {
         self.check_not_share_group(group).await?;
         let request = match self.join_consumers(group, request).await? {
             Ok(joined) => return Ok(joined),
@@ -327,8 +334,8 @@ impl Groups {
             never = self.report_long_rebalance(group) => match never {},
         };
         match response {
-            Answer::Join(response) => Ok(response),
-            Answer::Sync(_) => unreachable!("a join is answered as a join"),
+            ClassicResponse::Join(response) => Ok(response),
+            ClassicResponse::Sync(_) => unreachable!("a join is answered as a join"),
         }
     }
 
@@ -341,7 +348,7 @@ impl Groups {
         let describe = || Bottleneck {
             limit: Limit::Rebalance,
             owner: self.awaited_member(group).map_or(Owner::Unknown, Owner::Client),
-            affected: Affected::Group(group.into()),
+            affected: AffectedClients::Group(group.into()),
         };
         self.context.bottlenecks.during(describe, std::future::pending()).await
     }
@@ -373,7 +380,7 @@ impl Groups {
     /// Records the outcome of a group's request, if the limit of all groups or of all offsets has refused it.
     pub fn report_if_full<T>(&self, group: &str, outcome: &Result<T, ServeError>) {
         if let Err(ServeError::Rejected(strandline_metadata::Rejection::TooManyGroups(_))) = outcome {
-            let affected = Affected::Group(group.into());
+            let affected = AffectedClients::Group(group.into());
             self.context.bottlenecks.refused(Bottleneck {
                 limit: Limit::Groups,
                 owner: self.owners.largest(),
@@ -391,7 +398,11 @@ impl Groups {
         Ok(())
     }
 
-    pub async fn sync(self: &Arc<Self>, group: &str, request: SyncRequest) -> Result<SyncAnswer, ServeError> {
+    pub async fn sync(
+        self: &Arc<Self>,
+        group: &str,
+        request: SyncRequest,
+    ) -> Result<SyncResponse, ServeError> {
         if let Some(synced) = self.sync_consumers(group, &request)? {
             return Ok(synced);
         }
@@ -399,8 +410,8 @@ impl Groups {
         let response =
             self.wait_for(group, wait, false, |state, reply, now| state.sync(request, reply, now)).await?;
         match response {
-            Answer::Sync(response) => Ok(response),
-            Answer::Join(_) => unreachable!("a sync is answered as a sync"),
+            ClassicResponse::Sync(response) => Ok(response),
+            ClassicResponse::Join(_) => unreachable!("a sync is answered as a sync"),
         }
     }
 
@@ -411,23 +422,22 @@ impl Groups {
         }
     }
 
-    /// Sends a classic request that a later event may answer, and waits for the response or until the node
-    /// stops.
+    /// Sends a classic request that a later event may complete, and waits for the response or until the node stops.
     async fn wait_for(
         self: &Arc<Self>,
         group: &str,
         wait: Duration,
         joins: bool,
-        request: impl FnOnce(&mut GroupState, ReplyId, Now) -> Vec<Effect<Answer>>,
-    ) -> Result<Answer, ServeError> {
+        request: impl FnOnce(&mut GroupState, ReplyId, Now) -> Vec<Effect<ClassicResponse>>,
+    ) -> Result<ClassicResponse, ServeError> {
         let reply = ReplyId(self.next_reply.fetch_add(1, Ordering::Relaxed));
         let (tx, rx) = oneshot::channel();
         let cell = self.on_cell(group, |cell, state, now| {
-            if joins && matches!(&state.group, Some(Coordinated::Consumer(empty)) if empty.is_idle()) {
-                let next = Coordinated::classic(&group.into(), &*self.image_here()?, &self.limits, now);
+            if joins && matches!(&state.group, Some(ProtocolState::Consumer(empty)) if empty.is_idle()) {
+                let next = ProtocolState::classic(&group.into(), &*self.applied_image()?, &self.limits, now);
                 self.replace(cell, state, next);
             }
-            let Some(Coordinated::Classic(classic)) = state.group.as_mut() else {
+            let Some(ProtocolState::Classic(classic)) = state.group.as_mut() else {
                 return Err(consumer::not_classic(joins));
             };
             let effects = request(classic, reply, now);
@@ -436,12 +446,12 @@ impl Groups {
             Ok(cell.clone())
         })??;
         // If the client goes away, this future is dropped, and the guard informs the group.
-        let _guard = Abandon { groups: self.clone(), cell, reply };
-        self.await_answer(group, rx, wait, || ServeError::Group(GroupError::RebalanceInProgress)).await
+        let _guard = AbandonGuard { groups: self.clone(), cell, reply };
+        self.await_response(group, rx, wait, || ServeError::Group(GroupError::RebalanceInProgress)).await
     }
 
     /// Waits for the response to a request. The result is `timed_out` if none comes within `wait` and [`GRACE`].
-    async fn await_answer<A>(
+    async fn await_response<A>(
         &self,
         group: &str,
         response: oneshot::Receiver<Result<A, GroupError>>,
@@ -489,7 +499,7 @@ impl Groups {
             return Ok(consumer::as_classic(consumers, &self.context.image()));
         }
         let mut described = self.on_cell(group, |_, state, _| match &state.group {
-            Some(Coordinated::Classic(classic)) => classic.describe(),
+            Some(ProtocolState::Classic(classic)) => classic.describe(),
             _ => GroupDescription {
                 phase: GroupPhase::Dead,
                 generation: Generation(0),
@@ -559,21 +569,21 @@ fn coordinates(context: &Context, image: &Image, group: &str) -> bool {
     coordinator(context, image, group) == Some(context.id)
 }
 
-/// Informs the group that its response is no longer awaited.
-struct Abandon {
+/// Informs the group, when dropped, that its response is no longer awaited.
+struct AbandonGuard {
     groups: Arc<Groups>,
     cell: Arc<Cell>,
     reply: ReplyId,
 }
 
-impl Drop for Abandon {
+impl Drop for AbandonGuard {
     fn drop(&mut self) {
         let mut state = self.cell.state.lock();
         if state.waiting.remove(&self.reply).is_none() {
-            return; // It was answered.
+            return; // It has got its response.
         }
         self.groups.contain(&self.cell, &mut state, |state| {
-            if let Some(Coordinated::Classic(group)) = state.group.as_mut() {
+            if let Some(ProtocolState::Classic(group)) = state.group.as_mut() {
                 let effects = group.abandon(self.reply, self.groups.now());
                 self.groups.carry_out(&self.cell, state, Effects::Classic(effects));
             }

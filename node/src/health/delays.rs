@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::contact::{Pong, Reach};
+use strandline_core::contact::{Pong, Reachability};
 use strandline_record::BrokerId;
 use strandline_wire::peer::{PingReply, PingRequest};
 
@@ -56,7 +56,7 @@ impl Sampler {
                 measured.disk.record_ongoing(disk_ms, now_ms);
             }
             measured.others.values_mut().for_each(|contact| contact.tick(ran_ms, index, now_ms));
-            let reach = Reach {
+            let reach = Reachability {
                 me: context.id,
                 contacts: &measured.others,
                 voters: &measured.voters,
@@ -64,7 +64,7 @@ impl Sampler {
             };
             measured.has_majority = reach.has_majority();
             // The others count from the last heartbeat, so they can fence this node before it considers itself cut off.
-            let early = Reach { session_timeout_ms: reach.session_timeout_ms / 2, ..reach };
+            let early = Reachability { session_timeout_ms: reach.session_timeout_ms / 2, ..reach };
             measured.may_be_cut_off = early.cut_off(false, now_ms).is_some();
             reach.cut_off(context.disk.is_stalled(), now_ms)
         };
@@ -183,7 +183,7 @@ fn own_cluster(context: &Context) -> String {
 }
 
 /// Responds to the ping of another node.
-pub fn answer(context: &Context, request: &PingRequest) -> PingReply {
+pub fn respond_to_ping(context: &Context, request: &PingRequest) -> PingReply {
     let image = context.image();
     PingReply {
         broker_id: context.id.0,

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::context::disk::space;
 use crate::env::clock::every;
 use crate::env::disk_reads::DiskReads;
-use crate::env::hang_up;
+use crate::env::fatal_exit;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_core::disk::{DiskHealth, DiskSample};
 use strandline_metadata::slow::SlowCause;
-use strandline_metrics::Reading;
+use strandline_metrics::HistogramReading;
 use strandline_storage::Store;
 use strandline_storage::disk::{Disk, LENGTHY_FACTOR, ReadFailure, StallAlarm};
 use strandline_wire::v1;
 use tokio::time::Instant;
 
 /// Interval between two samples.
-const LOOK: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between updates of the reported sync time.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Intervals that the reported sync time covers.
@@ -40,14 +40,14 @@ const READ_FAILURE_COUNTS: Duration = Duration::from_secs(60);
 
 /// Times of the syncs in the last intervals.
 #[derive(Debug, Default)]
-struct Speed {
+struct SyncTimes {
     /// Counts since the start, at the beginning of each interval.
-    begins: VecDeque<Reading>,
+    begins: VecDeque<HistogramReading>,
 }
 
-impl Speed {
+impl SyncTimes {
     /// Ends an interval. Returns the time within which 99 of 100 syncs of the last minute returned, in microseconds.
-    fn end_interval(&mut self, now: Reading) -> u64 {
+    fn end_interval(&mut self, now: HistogramReading) -> u64 {
         let minute = self.begins.front().map_or(0, |begin| p99(begin, &now));
         self.begins.push_back(now);
         if self.begins.len() > INTERVALS {
@@ -58,7 +58,7 @@ impl Speed {
 }
 
 /// The upper bound of 99 % of the values between two readings, in microseconds.
-fn p99(before: &Reading, now: &Reading) -> u64 {
+fn p99(before: &HistogramReading, now: &HistogramReading) -> u64 {
     let count = now.count.saturating_sub(before.count);
     let mut seen = 0;
     let mut bound = 0.0;
@@ -127,7 +127,7 @@ impl<'a> SpaceMeasurement<'a> {
         SpaceMeasurement { begun, since: Instant::now(), done: Box::pin(done) }
     }
 
-    /// Time for which the disk has been asked and has not answered.
+    /// Time for which the measurement has been waiting for the disk.
     fn lasted(&mut self) -> Duration {
         if !self.begun.load(Ordering::Relaxed) {
             self.since = Instant::now();
@@ -145,7 +145,7 @@ fn break_connections_when_stuck(context: &Context, disk: &Arc<dyn Disk>) {
         let last = Duration::from_millis(pulse.load(Ordering::Relaxed));
         let stuck = clock.clock().saturating_sub(last) > PULSE_LOST;
         if stuck {
-            hang_up::break_connections();
+            fatal_exit::break_connections();
         }
         stuck
     };
@@ -179,9 +179,9 @@ async fn take_samples(context: Arc<Context>) {
     let disk = context.env.disk();
     context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
     break_connections_when_stuck(&context, &disk);
-    let mut look = every(LOOK);
+    let mut look = every(SAMPLE_INTERVAL);
     let mut journal = JournalProgress::new();
-    let mut speed = Speed::default();
+    let mut sync_times = SyncTimes::default();
     let mut interval_ends = Instant::now();
     let mut refused = context.store.space().refused;
     let measure = || {
@@ -210,7 +210,7 @@ async fn take_samples(context: Arc<Context>) {
         let measured = measuring.get_or_insert_with(measure).lasted();
         if interval_ends <= Instant::now() {
             interval_ends = Instant::now() + INTERVAL;
-            context.disk.observed.lock().flush_p99_us = speed.end_interval(context.store.flush_times());
+            context.disk.observed.lock().flush_p99_us = sync_times.end_interval(context.store.flush_times());
         }
         let store_space = context.store.space();
         let mut sample = space(store_space, refused);
@@ -222,13 +222,14 @@ async fn take_samples(context: Arc<Context>) {
             .disk
             .stalled
             .store(sample.stalled_ms >= context.config.disk_stall.as_millis() as u64, Ordering::Relaxed);
-        let slow_disk = context.image().relief(context.id).filter(|slow| slow.cause == SlowCause::Disk);
+        let slow_disk =
+            context.image().slowness_or_demotion(context.id).filter(|slow| slow.cause == SlowCause::Disk);
         {
             let mut observed = context.disk.observed.lock();
             observed.slow_ms = slow_disk.map(|slow| slow.delay_ms);
             let health = observed.monitor.sample(&sample, context.now_ms());
             observed.sample = sample;
-            // The text of a condition that is over stays until the disk counts as well again.
+            // The text of a condition that is over stays until the disk counts as healthy again.
             if !detail.is_empty() || health == DiskHealth::Healthy {
                 observed.detail = detail;
             }
@@ -238,8 +239,8 @@ async fn take_samples(context: Arc<Context>) {
     }
 }
 
-/// Adds to the sample what does not return. Returns it in words, and whether reads fail. `measured` and `journal`:
-/// time for which a measurement of the free space and the journal have made no progress.
+/// Adds the stalled operations to the sample. Returns their description, and whether reads fail. `measured` and
+/// `journal`: time for which a measurement of the free space and the journal have made no progress.
 fn add_condition(
     disk: &dyn Disk,
     sample: &mut DiskSample,
@@ -264,9 +265,9 @@ fn add_condition(
     let (weight, lasted, operation) = longest
         .into_iter()
         .chain(stalls)
-        .fold(none, |worst, next| if next.0 > worst.0 + LOOK { next } else { worst });
+        .fold(none, |worst, next| if next.0 > worst.0 + SAMPLE_INTERVAL { next } else { worst });
     sample.stalled_ms = weight.as_millis() as u64;
-    if weight > LOOK * 2 {
+    if weight > SAMPLE_INTERVAL * 2 {
         return (format!("{operation} has not returned for {:.1} s", lasted.as_secs_f64()), false);
     }
     match condition.read_failure {
@@ -328,15 +329,15 @@ mod tests {
     #[test]
     fn the_time_of_99_in_100_syncs_is_that_of_the_last_minute() {
         let histogram = Histogram::new(LATENCY);
-        let mut speed = Speed::default();
+        let mut sync_times = SyncTimes::default();
         (0..1000).for_each(|_| histogram.record(Duration::from_secs(1)));
-        assert_eq!(speed.end_interval(histogram.reading()), 0);
+        assert_eq!(sync_times.end_interval(histogram.reading()), 0);
         (0..1000).for_each(|_| histogram.record(Duration::from_micros(900)));
         histogram.record(Duration::from_secs(2));
-        let minute = speed.end_interval(histogram.reading());
+        let minute = sync_times.end_interval(histogram.reading());
         assert!((900..10_000).contains(&minute), "{minute}");
         (0..30).for_each(|_| histogram.record(Duration::from_secs(2)));
-        assert!(speed.end_interval(histogram.reading()) >= 2_000_000);
+        assert!(sync_times.end_interval(histogram.reading()) >= 2_000_000);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,5 @@
-//! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its
-//! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
+//! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its log is
+//! truncated and fetched again. [`super::repair`] repairs damage in front of the end.
 //!
 //! Only a follower may empty its log instead, because it can fetch all records again.
 
@@ -38,7 +38,7 @@ impl Partition {
         let now_ms = self.context.now_ms();
         self.event(|state, deferred| {
             let image = self.context.image();
-            self.tend_ranges(state);
+            self.repair_new_ranges(state);
             self.note_damage(state, &image);
             if state.replica.is_damaged() {
                 // From detection until the report is committed, the replica neither leads nor fetches.
@@ -78,7 +78,7 @@ impl Partition {
     }
 
     pub(super) fn note_damage(&self, state: &mut State, image: &Image) {
-        match state.replica.note_damage(self.log.damaged().is_some(), image) {
+        match state.replica.note_damage(self.log.lost_end_mark().is_some(), image) {
             Some(DamageChange::Found) => self.context.meters.partitions.damage_found.inc(),
             Some(DamageChange::Gone) => state.retry_role_at_ms = Some(self.context.now_ms()),
             None => {}
@@ -106,7 +106,7 @@ impl Partition {
             return;
         }
         // Meanwhile the bytes may have been found intact.
-        let from = self.log.damaged().unwrap_or_else(|| self.log.log_end());
+        let from = self.log.lost_end_mark().unwrap_or_else(|| self.log.log_end());
         tracing::warn!(partition = %self.tp, topic = %self.topic, %from, "this replica is damaged; reporting it");
         deferred.propose = Some(Command::ReplicaDamaged { id: self.context.id, epoch, tp: self.tp, from });
     }
@@ -119,7 +119,7 @@ impl Partition {
         assert!(matches!(state.role, RoleState::Idle), "{tp}: a lost end is truncated under a role");
         assert!(!state.cut.is_running(), "{tp}: a lost end is truncated while a task cuts the log");
         let mut empties = false;
-        if let Some(from) = self.log.damaged() {
+        if let Some(from) = self.log.lost_end_mark() {
             let may_miss_tombstones = follows && state.settings.log.compaction.is_some();
             let end = LostEnd { from, may_miss_tombstones };
             if let Some(prepared) = state.prepared_cut
@@ -135,14 +135,14 @@ impl Partition {
             assert!(follows, "{tp}: a replica empties its log before it leads");
             self.log.reset_to(Offset::ZERO).map(|()| Offset::ZERO)
         } else {
-            self.log.cut_damage()
+            self.log.truncate_at_mark()
         };
         match truncated {
             Ok(end) => {
                 tracing::info!(partition = %self.tp, %end, "removed damaged records; fetching them again");
                 self.context.meters.partitions.damage_repaired.inc();
                 state.prepared_cut = None;
-                state.replica.repaired(self.log.log_start(), end);
+                state.replica.lost_end_truncated(self.log.log_start(), end);
                 true
             }
             Err(error) => {
@@ -191,7 +191,7 @@ impl Partition {
             if Some(agreed.unclean_epoch) != unclean_epoch || self.state.view().stopped {
                 return;
             }
-            let is_intact = self.log.damaged().is_none() && self.log.damaged_ranges().is_empty();
+            let is_intact = self.log.lost_end_mark().is_none() && self.log.damaged_ranges().is_empty();
             if is_intact && agreed.isr.contains(&self.context.id) {
                 break;
             }

@@ -98,8 +98,10 @@ impl Partition {
             partition.event(|state, deferred| {
                 let RoleState::Leader(leading) = &mut state.role else { return };
                 let effects = match &response {
-                    Ok(Response::Partition(agreed)) => leading.core.alter_answer(Ok(agreed), now_ms),
-                    Err(ServeError::Rejected(rejection)) => leading.core.alter_answer(Err(rejection), now_ms),
+                    Ok(Response::Partition(agreed)) => leading.core.handle_alter_response(Ok(agreed), now_ms),
+                    Err(ServeError::Rejected(rejection)) => {
+                        leading.core.handle_alter_response(Err(rejection), now_ms)
+                    }
                     _ => Effects::default(),
                 };
                 partition.follow_up(state, effects, deferred);

@@ -15,7 +15,7 @@ const QUIET_MS: u64 = 5;
 /// Largest response after which the next request may wait for the flush, in bytes.
 const QUIET_BYTES_MAX: usize = 64 << 10;
 
-pub struct Following {
+pub struct FollowerState {
     pub core: Follower,
     pub leader: BrokerId,
     fetcher: Arc<Fetcher>,
@@ -27,7 +27,7 @@ pub struct Following {
     holds_request: bool,
     /// Whether the leader must be told that this replica cannot append its batches.
     must_report_failure: bool,
-    /// The disk does not answer, so the leader has been told not to wait for this replica.
+    /// The disk does not respond, so the leader has been told not to wait for this replica.
     paused: bool,
     /// Key of the problem that was reported when the last append failed.
     problem: Option<String>,
@@ -49,9 +49,9 @@ pub enum NextFetch {
     None,
 }
 
-impl Following {
-    /// Tells the leader when the disk stops answering, so that no acknowledgement waits for this replica, and asks
-    /// for data again once it answers.
+impl FollowerState {
+    /// Tells the leader when the disk stops responding, so that no acknowledgement waits for this replica, and asks for
+    /// data again once it responds.
     pub fn pause(&mut self, tp: TopicPartition, stalled: bool) {
         if stalled == self.paused {
             return;
@@ -64,7 +64,7 @@ impl Following {
         self.fetcher.mark_dirty(tp);
     }
 
-    /// Whether the leader was told that the disk does not answer.
+    /// Whether the leader was told that the disk does not respond.
     pub fn is_paused(&self) -> bool {
         self.paused
     }
@@ -116,7 +116,7 @@ impl Partition {
         let core = state.replica.follow(start);
         self.log.set_retention_bound(core.high_watermark());
         let fetcher = self.fetchers.attach(leader, this);
-        state.role = RoleState::Follower(Box::new(Following {
+        state.role = RoleState::Follower(Box::new(FollowerState {
             core,
             leader,
             fetcher,
@@ -129,7 +129,7 @@ impl Partition {
         }));
     }
 
-    pub(super) fn end_following(&self, state: &mut State, following: Following) {
+    pub(super) fn end_following(&self, state: &mut State, following: FollowerState) {
         state.replica.stop_following(&following.core);
         following.fetcher.detach(self.tp);
         if let Some(key) = &following.problem {
@@ -158,7 +158,7 @@ impl Partition {
         })
     }
 
-    fn take_request(&self, following: &mut Following) -> Option<ReplicaFetchPartition> {
+    fn take_request(&self, following: &mut FollowerState) -> Option<ReplicaFetchPartition> {
         let blank = ReplicaFetchPartition {
             topic_id: self.wire_topic_id.clone(),
             partition: self.tp.partition.0,
@@ -249,7 +249,7 @@ impl Partition {
             self.keep_tail(state, from, response.leader_epoch, deferred);
             return NextFetch::None;
         }
-        match core.answer(&response, self.log.log_start(), own_end) {
+        match core.handle_response(&response, self.log.log_start(), own_end) {
             Action::Ignore => NextFetch::None,
             Action::Retry => NextFetch::AfterShortPause,
             Action::OffsetsChanged(learned) => {

@@ -15,7 +15,7 @@
 //! | Feature | State | Work |
 //! |---|---|---|
 //! | [`admission`] | `Admission`, outside the lock | `BatchCheck` |
-//! | producers: [`first_batches`], [`producer_room`] | `FirstBatches` | |
+//! | producers: [`first_batches`], [`producer_limit`] | `FirstBatches` | |
 //! | [`repair`] | `RepairState` | `Repairer`, `Survey` |
 //! | links: [`mod@link`], [`fence`], [`rewind`] | `AppliedLink`, `RewindState` | `Fence`, `Rewinder` |
 //! | [`transactions`] | `LeaderTransactions` | `TransactionWriter` |
@@ -23,7 +23,7 @@
 //!
 //! Invariants, which `check_invariants` asserts after each event:
 //! * A replica has at most one role, and none once it is stopped or while a task cuts its log.
-//! * A role of an older leader epoch answers nothing once [`Partition::apply`] has seen a newer one.
+//! * A role of an older leader epoch serves no request once [`Partition::apply`] has seen a newer one.
 //! * The log's end changes only under the state lock, so the role knows it.
 //! * The log's retention bound is never above the high watermark of the role. It is lowered together with it,
 //!   under the lock, and raised from time to time.
@@ -51,7 +51,7 @@ mod metrics;
 mod offsets;
 pub mod orphans;
 mod produce;
-mod producer_room;
+mod producer_limit;
 mod read;
 mod remote_reads;
 pub mod repair;
@@ -87,8 +87,8 @@ use cut::CutState;
 use damage::PreparedCut;
 use event::{DeferredActions, StateLock};
 use first_batches::FirstBatches;
-use following::Following;
-use leading::Leading;
+use following::FollowerState;
+use leading::LeaderState;
 use link::{AppliedLink, RewindState};
 use repair::RepairState;
 use std::sync::atomic::AtomicBool;
@@ -149,8 +149,8 @@ struct State {
 
 enum RoleState {
     Idle,
-    Leader(Box<Leading>),
-    Follower(Box<Following>),
+    Leader(Box<LeaderState>),
+    Follower(Box<FollowerState>),
 }
 
 impl std::fmt::Debug for Partition {
@@ -176,7 +176,7 @@ impl Partition {
             .open_log(tp, &tier::log_config(&settings))
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
-        let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
+        let replica = Replica::new(context.id, tp, log.log_start(), saved, log.lost_end_mark().is_some());
         let admission = Admission::default();
         admission.configure(&settings, &topic.configs);
         let meters = context.meters.topic(&topic.name);
@@ -249,7 +249,7 @@ impl Partition {
             }
             self.note_damage(state, image);
             self.update_role(state, image, agreed, now_ms, deferred);
-            self.tend_tier(state, image);
+            self.update_tier_task(state, image);
             self.report_damage(state, agreed, now_ms, deferred);
             if image.transactions.closing_count() > 0 || self.log.has_transactions() {
                 self.look_for_outcomes(state, now_ms, deferred);
@@ -280,7 +280,7 @@ impl Partition {
                     return;
                 }
                 RoleChange::MarkDamaged { from } => self.mark_damaged(from, agreed.leader_epoch),
-                RoleChange::Repair { follows } => {
+                RoleChange::TruncateLostEnd { follows } => {
                     self.end_role(state, deferred);
                     // A log that still has its lost end takes no role.
                     if !self.truncate_lost_end(state, follows) {
@@ -311,7 +311,7 @@ impl Partition {
         let core = state.replica.lead(image, config, self.hold_log(), now_ms);
         self.log.set_retention_bound(core.high_watermark());
         state.first_batches.lead(core.epoch());
-        state.role = RoleState::Leader(Box::new(Leading::new(core)));
+        state.role = RoleState::Leader(Box::new(LeaderState::new(core)));
     }
 
     /// Returns the offsets with which a role begins, and stops retention, which runs concurrently, until the role
@@ -366,7 +366,7 @@ impl Partition {
         self.admission.configure(&state.settings, &topic.configs);
     }
 
-    /// Adds the core's effects to `deferred`, with the produce requests and readers that can now be answered.
+    /// Adds the core's effects to `deferred`, with the produce requests and readers that can now get their responses.
     fn follow_up(&self, state: &mut State, effects: Effects, deferred: &mut DeferredActions) {
         if let RoleState::Leader(leading) = &mut state.role {
             leading.take_acknowledged(&mut deferred.done);
@@ -423,13 +423,13 @@ impl Partition {
 
     /// Whether idempotency keys still have to be read from the log.
     pub fn has_keys_to_read(&self) -> bool {
-        self.has_dedup_key() && self.log.damaged().is_none() && self.log.dedup_is_behind()
+        self.has_dedup_key() && self.log.lost_end_mark().is_none() && self.log.dedup_is_behind()
     }
 
     /// Whether this replica would refuse records as the leader until more idempotency keys have been read. A damaged log
     /// takes no role, and its keys are read only after its repair.
     pub fn lacks_keys(&self) -> bool {
-        self.has_dedup_key() && self.log.damaged().is_none() && self.log.lacks_keys()
+        self.has_dedup_key() && self.log.lost_end_mark().is_none() && self.log.lacks_keys()
     }
 
     /// Saves idempotency keys for the next start. Returns whether there may be more.

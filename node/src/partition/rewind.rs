@@ -21,7 +21,7 @@ use super::cut::LogCut;
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use strandline_core::partition::{Rewinding, RewoundTopic};
+use strandline_core::partition::{PendingRewind, RewoundTopic};
 use strandline_metadata::links::Rewind;
 use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset};
@@ -45,7 +45,7 @@ impl Partition {
         let topic = RewoundTopic { pulls, is_compacted: state.settings.log.compaction.is_some() };
         if let Some(rewind) = state.rewind.pending()
             && let Some(work) =
-                Rewinding::due(rewind, epoch, topic, self.hold_log(), self.log.has_transactions())
+                PendingRewind::due(rewind, epoch, topic, self.hold_log(), self.log.has_transactions())
         {
             let Some(cut) = LogCut::begin(self, &mut state.cut) else { return };
             crate::env::spawn(Rewinder { cut }.carry_out(work));
@@ -85,12 +85,12 @@ struct Rewinder {
 }
 
 impl Rewinder {
-    async fn carry_out(self, work: Rewinding) {
+    async fn carry_out(self, work: PendingRewind) {
         let result = self.cut_log(work).await;
         self.cut.finish_rewind(work.rewind(), result);
     }
 
-    async fn cut_log(&self, mut work: Rewinding) -> Result<(), ServeError> {
+    async fn cut_log(&self, mut work: PendingRewind) -> Result<(), ServeError> {
         let partition = self.cut.partition();
         let Rewind { leader_epoch, offset } = work.rewind();
         if partition.log.log_end() > offset {

@@ -6,7 +6,9 @@ use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::group::GroupPhase;
-use strandline_core::group::classic::{GroupDescription, JoinAnswer, JoinRequest, SyncAnswer, SyncRequest};
+use strandline_core::group::classic::{
+    GroupDescription, JoinRequest, JoinResponse, SyncRequest, SyncResponse,
+};
 use strandline_metadata::AclOperation::{Delete, Describe, Read};
 use strandline_metadata::{Broker, CommittedOffset, Image, Rejection};
 use strandline_record::{Generation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
@@ -18,7 +20,7 @@ impl Caller {
         Ok(self.service.groups.coordinator(group).and_then(|id| self.context().image().broker(id).cloned()))
     }
 
-    pub async fn join_group(&self, group: &str, request: JoinRequest) -> Result<JoinAnswer, ServeError> {
+    pub async fn join_group(&self, group: &str, request: JoinRequest) -> Result<JoinResponse, ServeError> {
         self.may(Read, Resource::Group(group))?;
         match request.member_id.is_empty() {
             true => self.admit_member(group).await?,
@@ -38,7 +40,7 @@ impl Caller {
     }
 
     /// Makes a group of a link run here before a member joins or commits, if this node coordinates it. The caller has
-    /// checked the right to read the group.
+    /// checked the permission to read the group.
     pub async fn take_group(&self, image: &Image, group: &str) -> Result<(), ServeError> {
         if image.links.is_empty() || image.coordinator(group) != Some(self.context().id) {
             return Ok(());
@@ -46,7 +48,7 @@ impl Caller {
         self.service.links.take_group(image, group).await
     }
 
-    pub async fn sync_group(&self, group: &str, request: SyncRequest) -> Result<SyncAnswer, ServeError> {
+    pub async fn sync_group(&self, group: &str, request: SyncRequest) -> Result<SyncResponse, ServeError> {
         self.may(Read, Resource::Group(group))?;
         self.service.groups.sync(group, request).await
     }
@@ -116,7 +118,7 @@ impl Caller {
     }
 
     /// Returns a group's offsets in the topics that the client may describe, and the image with these topics.
-    /// It is at least as new as every answered commit (I14). `newest` keeps it for further groups of the request.
+    /// It is at least as new as every acknowledged commit (I14). `newest` keeps it for further groups of the request.
     pub async fn committed_offsets(
         &self,
         group: &str,
@@ -134,13 +136,13 @@ impl Caller {
         Ok((image, offsets))
     }
 
-    /// Checks the right to commit for a group.
+    /// Checks the permission to commit for a group.
     pub fn begin_commit<'a>(&'a self, group: &'a str) -> Result<OffsetChange<'a>, ServeError> {
         self.may(Read, Resource::Group(group))?;
         Ok(OffsetChange { caller: self, group, image: self.context().image() })
     }
 
-    /// Checks the right to delete offsets of a group.
+    /// Checks the permission to delete offsets of a group.
     pub async fn begin_offset_deletion<'a>(&'a self, group: &'a str) -> Result<OffsetChange<'a>, ServeError> {
         self.may(Delete, Resource::Group(group))?;
         Ok(OffsetChange { caller: self, group, image: self.service.newest_image().await? })
@@ -150,11 +152,11 @@ impl Caller {
 /// Partition, offset, leader epoch and metadata, as a client commits them.
 pub type OffsetToCommit<'a> = (TopicPartition, i64, Option<LeaderEpoch>, &'a str);
 
-/// A commit or a deletion of offsets, for which the client has the right on the group.
+/// A commit or a deletion of offsets, for which the client has the permission on the group.
 pub struct OffsetChange<'a> {
     caller: &'a Caller,
     pub(super) group: &'a str,
-    /// The image in which partitions are found and rights are checked.
+    /// The image in which partitions are found and permissions are checked.
     pub image: Arc<Image>,
 }
 

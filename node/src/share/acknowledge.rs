@@ -1,4 +1,5 @@
-//! Acknowledgements change a queue's memory at once, and are answered when a save with them is agreed.
+//! Acknowledgements change a queue's memory at once, and get their response when a save that includes them is
+//! committed.
 
 use super::fetch::LOCK_MS_MASK;
 use super::queue::Queue;
@@ -9,12 +10,12 @@ use crate::error::ServeError;
 use futures::future::BoxFuture;
 use std::fmt::Display;
 use std::sync::Arc;
-use strandline_core::share::{Outcome, Receipt, Stale};
+use strandline_core::share::{Outcome, Receipt, StaleAcknowledgement};
 use strandline_record::{Offset, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
 /// Acknowledgements that wait for their save. It goes on if this is dropped.
-pub struct Acknowledged {
+pub struct PendingAcknowledgements {
     /// `None` if another node has saved them.
     queue: Option<Arc<Queue>>,
     revision: u64,
@@ -22,7 +23,7 @@ pub struct Acknowledged {
     results: Vec<Result<(), ServeError>>,
 }
 
-impl Acknowledged {
+impl PendingAcknowledgements {
     /// Waits for the save, and returns the result for each receipt.
     ///
     /// # Errors
@@ -51,14 +52,19 @@ impl Shares {
         group: &'a Arc<str>,
         tp: TopicPartition,
         acknowledgements: Acknowledgements,
-    ) -> BoxFuture<'a, Result<Acknowledged, ServeError>> {
+    ) -> BoxFuture<'a, Result<PendingAcknowledgements, ServeError>> {
         Box::pin(async move {
             let error = match self.open(group, tp) {
                 Ok(queue) => return apply(queue, acknowledgements).await,
                 Err(error) => error,
             };
             Box::pin(self.forward(group, tp, &acknowledgements)).await.ok_or(error)?;
-            Ok(Acknowledged { queue: None, revision: 0, deadline: Instant::now(), results: Vec::new() })
+            Ok(PendingAcknowledgements {
+                queue: None,
+                revision: 0,
+                deadline: Instant::now(),
+                results: Vec::new(),
+            })
         })
     }
 
@@ -80,7 +86,7 @@ impl Shares {
 pub(super) async fn apply(
     queue: Arc<Queue>,
     acknowledgements: Acknowledgements,
-) -> Result<Acknowledged, ServeError> {
+) -> Result<PendingAcknowledgements, ServeError> {
     let deadline = Instant::now() + SAVE_TIMEOUT;
     let is_saved = |outcome: &Outcome| !matches!(outcome, Outcome::Renew | Outcome::Return);
     let (needs_save, results) = match acknowledgements {
@@ -102,12 +108,15 @@ pub(super) async fn apply(
     };
     queue.wake();
     let revision = if needs_save { queue.inspect(|core| core.awaited_revision()) } else { 0 };
-    Ok(Acknowledged { queue: Some(queue), revision, deadline, results })
+    Ok(PendingAcknowledgements { queue: Some(queue), revision, deadline, results })
 }
 
 /// Checks that each receipt names a record of this queue, and admits those that only an earlier leader had
 /// admitted.
-async fn check(queue: &Queue, receipts: &[(Receipt, Outcome)]) -> Result<Vec<Result<(), Stale>>, ServeError> {
+async fn check(
+    queue: &Queue,
+    receipts: &[(Receipt, Outcome)],
+) -> Result<Vec<Result<(), StaleAcknowledgement>>, ServeError> {
     let mut checked = Vec::with_capacity(receipts.len());
     for (receipt, _) in receipts {
         let Receipt { offset, leader_epoch, .. } = *receipt;
@@ -115,7 +124,7 @@ async fn check(queue: &Queue, receipts: &[(Receipt, Outcome)]) -> Result<Vec<Res
             return Err(ServeError::UnknownLeaderEpoch { asked: leader_epoch, current: queue.epoch });
         }
         checked.push(if receipt.reset != queue.reset {
-            Err(Stale::Reset)
+            Err(StaleAcknowledgement::Reset)
         } else if leader_epoch == queue.epoch && queue.inspect(|core| core.has_admitted(offset)) == Some(true)
         {
             Ok(())
@@ -126,13 +135,16 @@ async fn check(queue: &Queue, receipts: &[(Receipt, Outcome)]) -> Result<Vec<Res
     Ok(checked)
 }
 
-async fn check_late(queue: &Queue, receipt: &Receipt) -> Result<Result<(), Stale>, ServeError> {
+async fn check_late(
+    queue: &Queue,
+    receipt: &Receipt,
+) -> Result<Result<(), StaleAcknowledgement>, ServeError> {
     let offset = receipt.offset;
     let offsets = queue.partition.offsets();
     if offset >= offsets.log_end
         || queue.partition.epoch_at(offset).is_some_and(|it| it != receipt.record_epoch)
     {
-        return Ok(Err(Stale::Lost));
+        return Ok(Err(StaleAcknowledgement::Lost));
     }
     if offset >= offsets.high_watermark {
         return Err(ServeError::OffsetNotAvailable);
@@ -142,7 +154,7 @@ async fn check_late(queue: &Queue, receipt: &Receipt) -> Result<Result<(), Stale
     let is_admitted = reader.admit_up_to(offset).await?;
     // A renewal needs the keys of all open records.
     reader.fill(0).await?;
-    Ok(if is_admitted { Ok(()) } else { Err(Stale::LockEnded) })
+    Ok(if is_admitted { Ok(()) } else { Err(StaleAcknowledgement::LockEnded) })
 }
 
 fn refusal(queue: &Queue, offset: Offset, why: impl Display) -> ServeError {

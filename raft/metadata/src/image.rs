@@ -178,12 +178,12 @@ pub struct Replication {
     /// Partitions that should have another number.
     pub exceptions: BTreeMap<PartitionId, u32>,
     /// Reassignments under way that a person has ordered. The controller plans all others.
-    pub ordered: BTreeMap<PartitionId, BeforeOrder>,
+    pub ordered: BTreeMap<PartitionId, BeforeReassignment>,
 }
 
 /// State to which a partition returns if an ordered reassignment is cancelled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BeforeOrder {
+pub struct BeforeReassignment {
     pub replicas: Vec<BrokerId>,
     /// How many replicas it was meant to have.
     pub intended: u32,
@@ -532,7 +532,7 @@ impl Image {
 
     /// Whether this broker takes no partition over from a working leader, not even to finish a reassignment.
     pub fn refuses_leadership(&self, id: BrokerId) -> bool {
-        self.standby.contains(&id) || self.is_relieved(id) || self.is_draining(id)
+        self.standby.contains(&id) || self.is_slow_or_demoted(id) || self.is_draining(id)
     }
 
     /// Whether this broker may be given new replicas, as far as the metadata tells.

@@ -58,7 +58,7 @@ inventory! {
     NodeSettings "node settings" [node_configs],
     /// Names and SCRAM keys.
     Users "users" [users],
-    /// They come last, because a rule may take rights from the user who applies the other kinds.
+    /// They come last, because a rule may take permissions from the user who applies the other kinds.
     AccessRules "access rules" [acls],
     ;
     "the identity and history of this cluster"

@@ -1,4 +1,4 @@
-//! The committed offsets that are places in a log. Kafka's clients may also commit negative numbers, which only
+//! The committed offsets that are positions in a log. Kafka's clients may also commit negative numbers, which only
 //! Kafka's OffsetFetch returns. For the SDK, lag and links, such a partition has no offset.
 
 use crate::image::{CommittedOffset, Image};

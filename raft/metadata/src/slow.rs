@@ -95,7 +95,7 @@ impl Image {
     }
 
     /// The reason why this broker is marked or demoted, if it is.
-    pub fn relief(&self, id: BrokerId) -> Option<Slowness> {
+    pub fn slowness_or_demotion(&self, id: BrokerId) -> Option<Slowness> {
         match self.slow.get(&id)?.state {
             SlowState::Marked(slowness) | SlowState::Demoted(slowness) => Some(slowness),
             SlowState::Returned | SlowState::Overloaded(_) => None,
@@ -103,8 +103,8 @@ impl Image {
     }
 
     /// Whether other brokers lead in place of this one because of its delays.
-    pub fn is_relieved(&self, id: BrokerId) -> bool {
-        self.relief(id).is_some()
+    pub fn is_slow_or_demoted(&self, id: BrokerId) -> bool {
+        self.slowness_or_demotion(id).is_some()
     }
 
     /// The delay that this broker's load causes on any broker, if it is overloaded.

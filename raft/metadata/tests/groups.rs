@@ -437,7 +437,7 @@ fn producer_ids_come_in_blocks_that_never_overlap() {
 }
 
 #[test]
-fn a_batch_answers_each_command_and_goes_on_after_a_rejection() {
+fn a_batch_responds_to_each_command_and_goes_on_after_a_rejection() {
     let mut world = World::with_partition(&[]);
     let Response::Batch(responses) = world.apply(Command::Batch(vec![
         commit(None, 1),

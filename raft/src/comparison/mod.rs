@@ -32,7 +32,7 @@ pub use task::run;
 
 use crate::handle::{Inner, RaftHandle};
 use crate::log::Fragments;
-use crate::loss::{Certainty, FormerEnd, Loss};
+use crate::loss::{FormerEnd, FormerLogCertainty, Loss};
 use crate::types::LogId;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ pub struct Comparison {
 struct State {
     /// [`RaftHandle::hold_elections`].
     is_held: bool,
-    restart: Option<Restart>,
+    restart: Option<RestartComparison>,
     loss: Option<Loss>,
     status: LossStatus,
     /// Entries that another node has sent, for the task.
@@ -73,7 +73,7 @@ struct State {
 
 /// The comparison after a start without signs of a loss.
 #[derive(Default)]
-struct Restart {
+struct RestartComparison {
     /// End of the wait for the voters, and then of that for the most complete one.
     deadline: Option<Instant>,
     is_compared: bool,
@@ -85,19 +85,23 @@ struct Restart {
 
 impl State {
     fn may_elect(&self, last: Option<LogId>) -> bool {
-        let restart_allows =
-            |restart: &Restart| restart.is_compared && last >= restart.longest.max(restart.committed);
+        let restart_allows = |restart: &RestartComparison| {
+            restart.is_compared && last >= restart.longest.max(restart.committed)
+        };
         self.loss_allows(last) && self.restart.as_ref().is_none_or(restart_allows)
     }
 
     fn loss_allows(&self, last: Option<LogId>) -> bool {
-        self.loss.as_ref().is_none_or(|loss| loss.end.certainty == Certainty::Exact && last >= loss.end.last)
+        self.loss
+            .as_ref()
+            .is_none_or(|loss| loss.end.certainty == FormerLogCertainty::Exact && last >= loss.end.last)
     }
 }
 
 impl Comparison {
     pub fn new(is_held: bool, is_restart: bool, loss: Option<Loss>) -> Self {
-        let state = State { is_held, restart: is_restart.then(Restart::default), loss, ..State::default() };
+        let state =
+            State { is_held, restart: is_restart.then(RestartComparison::default), loss, ..State::default() };
         Comparison { state: Mutex::new(state), changed: Notify::new() }
     }
 
@@ -110,7 +114,13 @@ impl Comparison {
     /// # Errors
     /// The reason for refusing them.
     pub fn check_leader(&self) -> Result<(), String> {
-        match self.state.lock().loss.as_ref().is_none_or(|loss| loss.end.certainty == Certainty::Exact) {
+        match self
+            .state
+            .lock()
+            .loss
+            .as_ref()
+            .is_none_or(|loss| loss.end.certainty == FormerLogCertainty::Exact)
+        {
             true => Ok(()),
             false => Err("this node has lost its vote, and asks the other voters for their terms".to_owned()),
         }
@@ -153,13 +163,13 @@ impl RaftHandle {
     pub fn note_former_index(&self, index: u64) -> bool {
         let is_news = self.inner().restrict(|state| {
             let explains = |loss: &Loss| {
-                loss.end.certainty != Certainty::Exact
+                loss.end.certainty != FormerLogCertainty::Exact
                     || loss.end.last.is_some_and(|last| last.index >= index)
             };
             if self.last_log_index() >= index || state.loss.as_ref().is_some_and(explains) {
                 return false;
             }
-            state.loss.get_or_insert_default().end.certainty = Certainty::Unknown;
+            state.loss.get_or_insert_default().end.certainty = FormerLogCertainty::Unknown;
             true
         });
         if is_news {
@@ -186,7 +196,7 @@ impl Inner {
             Some(loss) => FormerEnd { last: last.max(loss.end.last), ..loss.end },
             // A joining node knows nothing of the previous owner of its id.
             None if self.join_barrier.check_candidate(self.log.end()).is_err() => FormerEnd::default(),
-            None => FormerEnd { last, certainty: Certainty::Exact },
+            None => FormerEnd { last, certainty: FormerLogCertainty::Exact },
         };
         LogReport {
             term: self.log.term(),

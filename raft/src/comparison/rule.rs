@@ -1,6 +1,6 @@
 //! The conclusions that a node draws from the voters' log ends.
 
-use crate::loss::{Certainty, FormerEnd};
+use crate::loss::{FormerEnd, FormerLogCertainty};
 use crate::types::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,20 +57,20 @@ impl Reports {
         for voters in configs {
             last = last.max(self.committed_at_most(voters)?.last);
         }
-        Some(FormerEnd { last, certainty: Certainty::Exact })
+        Some(FormerEnd { last, certainty: FormerLogCertainty::Exact })
     }
 
     /// A committed entry was in the logs of a majority, so it is not newer than the median of their former ends. A
     /// voter whose end is not known may have had everything.
     fn committed_at_most(&self, voters: &BTreeSet<u64>) -> Option<FormerEnd> {
-        let ends = |least: Certainty| {
+        let ends = |least: FormerLogCertainty| {
             let all = voters.iter().filter_map(|id| Some(self.members.get(id)?.former));
             let mut ends: Vec<FormerEnd> = all.filter(|end| end.certainty >= least).collect();
             ends.sort_by_key(|end| end.last);
             ends
         };
         let median = voters.len().checked_sub(1)? / 2;
-        let exact = ends(Certainty::Exact);
+        let exact = ends(FormerLogCertainty::Exact);
         if let Some(end) = exact.get(median) {
             return Some(*end);
         }
@@ -78,7 +78,7 @@ impl Reports {
             return None;
         }
         // A majority has lost its ends. All have reported, so waiting reveals nothing more.
-        let approximate = ends(Certainty::Approximate);
+        let approximate = ends(FormerLogCertainty::Approximate);
         let likely = approximate.get(median).or(approximate.last());
         likely.into_iter().chain(exact.last()).max_by_key(|end| end.last).copied()
     }
@@ -86,12 +86,12 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
-    use super::Certainty::{Approximate, Exact, Unknown};
+    use super::FormerLogCertainty::{Approximate, Exact, Unknown};
     use super::*;
     use openraft::{BasicNode, Membership};
 
     /// Each log is given by its present end and its former one.
-    fn sufficient(voters: u64, logs: &[(u64, u64, Certainty)]) -> Option<u64> {
+    fn sufficient(voters: u64, logs: &[(u64, u64, FormerLogCertainty)]) -> Option<u64> {
         let id = |index| Some(LogId::new(1_u64.into(), index));
         let nodes: BTreeMap<u64, BasicNode> = (0..voters).map(|id| (id, BasicNode::default())).collect();
         let config = Membership::new(vec![(0..voters).collect()], nodes).unwrap();

@@ -1,9 +1,9 @@
 //! The task that asks the voters for their log ends, for as long as this node is restricted.
 
 use super::rule::Reports;
-use super::{LossStatus, Restart, merge};
+use super::{LossStatus, RestartComparison, merge};
 use crate::handle::Inner;
-use crate::loss::{Certainty, FormerEnd, Loss, NOBODY};
+use crate::loss::{FormerEnd, FormerLogCertainty, Loss, NOBODY};
 use crate::network::{RESPONSE_DEADLINE, TrafficClass, encode};
 use crate::types::Vote;
 use futures::StreamExt;
@@ -112,7 +112,7 @@ impl Task {
         {
             let term = reports.voters().map(|(_, report)| report.term).max().unwrap_or(0);
             let is_better = match former.certainty {
-                Certainty::Exact => sufficient.last < former.last,
+                FormerLogCertainty::Exact => sufficient.last < former.last,
                 _ => close_term(&inner, term).await,
             };
             let mut state = inner.comparison.state.lock();
@@ -177,7 +177,7 @@ impl Task {
     }
 }
 
-impl Restart {
+impl RestartComparison {
     fn compare(&mut self, reports: &Reports) {
         let now = Instant::now();
         if !self.is_compared {

@@ -44,7 +44,7 @@ use strandline_storage::disk::Disk;
 use strandline_storage::worker::{Waker, WorkerHost};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
-use worker::{Completion, Limits, LogWorker, Op, Shared};
+use worker::{Completion, Limits, LogWorker, Op, SharedLogState};
 
 /// Most bytes of entries that one read returns for replication or applying (but always at least one entry).
 pub const READ_BYTES: usize = 1 << 20;
@@ -80,7 +80,7 @@ impl Default for LogConfig {
 /// Handle to the open log; clones share it.
 #[derive(Clone)]
 pub struct LogStore {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<SharedLogState>>,
     waker: Waker,
     queue_bytes_max: usize,
     delayed_vote: watch::Sender<Option<Vote>>,
@@ -112,7 +112,7 @@ impl LogStore {
         salt: u64,
     ) -> Result<Self, LogError> {
         let recovered = recovery::open(&*disk, dir)?;
-        let shared = Shared { state: recovered.state, ..Shared::default() };
+        let shared = SharedLogState { state: recovered.state, ..SharedLogState::default() };
         let shared = Arc::new(Mutex::new(shared));
         let worker = LogWorker {
             shared: shared.clone(),
@@ -240,7 +240,7 @@ impl LogStore {
         self.waker.wake();
     }
 
-    fn enqueue(&self, change: impl FnOnce(&mut Shared) -> io::Result<()>) -> io::Result<()> {
+    fn enqueue(&self, change: impl FnOnce(&mut SharedLogState) -> io::Result<()>) -> io::Result<()> {
         {
             let mut shared = self.shared.lock();
             if let Some(failed) = &shared.failed {
@@ -257,7 +257,7 @@ impl LogStore {
         &self,
         record: Record,
         purge: Option<LogId>,
-        change: impl FnOnce(&mut Shared),
+        change: impl FnOnce(&mut SharedLogState),
     ) -> io::Result<()> {
         let (waiter, done) = oneshot::channel();
         let record = frame::encode_record(&record);
@@ -287,7 +287,7 @@ impl LogStore {
     /// Returns the existing entries of `start..end`, at most `max_bytes` but at least one. The result is a
     /// consistent state of the log, even if the log changes meanwhile.
     fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        enum Found {
+        enum EntrySource {
             InMemory(Entry),
             OnDisk(LogId, state::Location),
         }
@@ -303,18 +303,18 @@ impl LogStore {
                     break;
                 }
                 found.push(match &slot.cached {
-                    Some(entry) => Found::InMemory((**entry).clone()),
+                    Some(entry) => EntrySource::InMemory((**entry).clone()),
                     None => {
                         let location =
                             slot.location.clone().expect("an entry that is not in memory is on disk");
-                        Found::OnDisk(slot.log_id, location)
+                        EntrySource::OnDisk(slot.log_id, location)
                     }
                 });
             }
         }
         let load = |found| match found {
-            Found::InMemory(entry) => Ok(entry),
-            Found::OnDisk(log_id, location) => read_entry(log_id, &location),
+            EntrySource::InMemory(entry) => Ok(entry),
+            EntrySource::OnDisk(log_id, location) => read_entry(log_id, &location),
         };
         found.into_iter().map(load).collect()
     }
@@ -460,12 +460,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let change = |shared: &mut Shared| shared.state.truncate_after(last);
+        let change = |shared: &mut SharedLogState| shared.state.truncate_after(last);
         self.write_durably(Record::TruncateAfter(last), None, change).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let change = |shared: &mut Shared| shared.state.purge(upto);
+        let change = |shared: &mut SharedLogState| shared.state.purge(upto);
         self.write_durably(Record::Purge(upto), Some(upto), change).await
     }
 }

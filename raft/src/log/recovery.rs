@@ -21,7 +21,7 @@ use std::io;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use strandline_storage::disk::{Disk, DiskFile, OpenMode, PatientReads};
+use strandline_storage::disk::{Disk, DiskFile, OpenMode, RetryingReads};
 
 /// Reason why the log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub struct Segment {
 }
 
 /// The log as read from disk.
-pub struct Recovered {
+pub struct RecoveredLog {
     pub segments: Vec<Segment>,
     pub state: LogState,
     pub next_lsn: u64,
@@ -75,13 +75,13 @@ pub fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(u64, PathBu
 }
 
 /// Opens the log in `dir`, which is created when missing.
-pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
+pub fn open(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, LogError> {
     create_dir_durably(disk, dir)?;
     let paths = list_segments(disk, dir)?;
     let mut recovered =
-        Recovered { segments: Vec::new(), state: LogState::default(), next_lsn: 0, unreadable_end: None };
+        RecoveredLog { segments: Vec::new(), state: LogState::default(), next_lsn: 0, unreadable_end: None };
     let files = paths.len();
-    let reads = PatientReads::new(disk);
+    let reads = RetryingReads::new(disk);
     for (position, (number, path)) in paths.into_iter().enumerate() {
         let last = position + 1 == files;
         if let Some(before) = recovered.segments.last()
@@ -100,11 +100,11 @@ pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
     Ok(recovered)
 }
 
-impl Recovered {
+impl RecoveredLog {
     fn read_segment(
         &mut self,
         disk: &dyn Disk,
-        reads: &PatientReads,
+        reads: &RetryingReads,
         dir: &Path,
         number: u64,
         path: PathBuf,

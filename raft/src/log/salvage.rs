@@ -13,7 +13,7 @@ use crate::types::{Entry, LogId, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use strandline_storage::disk::{Disk, OpenMode, PatientReads};
+use strandline_storage::disk::{Disk, OpenMode, RetryingReads};
 
 /// The readable content of a log.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl Salvage {
         if !disk.exists(dir)? {
             return Ok(salvage);
         }
-        let reads = PatientReads::new(disk);
+        let reads = RetryingReads::new(disk);
         let mut segments = Vec::new();
         let mut salts = BTreeSet::new();
         for (number, path) in list_segments(disk, dir)? {

@@ -53,7 +53,7 @@ impl Completion {
 
 /// State shared by the log's handles and its worker.
 #[derive(Default)]
-pub struct Shared {
+pub struct SharedLogState {
     pub state: LogState,
     pub queue: VecDeque<Op>,
     /// Bytes of all records that are not durable yet: in the queue, or being written.
@@ -71,7 +71,7 @@ pub struct Shared {
     pub is_end_note_due: bool,
 }
 
-impl Shared {
+impl SharedLogState {
     pub fn push(&mut self, op: Op) {
         self.queued_bytes += op.record.len();
         self.queue.push_back(op);
@@ -80,7 +80,7 @@ impl Shared {
 
 /// The writer of the log.
 pub struct LogWorker {
-    pub shared: Arc<Mutex<Shared>>,
+    pub shared: Arc<Mutex<SharedLogState>>,
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     /// Oldest first; the last one is the active segment.

@@ -4,7 +4,7 @@
 use super::*;
 use crate::log::LogRecord;
 use crate::network::encode;
-use crate::state_store::Applied;
+use crate::state_store::AppliedPosition;
 use crate::types::{Entry, Proposal, SnapshotMeta, StoredMembership, StreamAppendResult};
 use openraft::raft::{
     SnapshotResponse, StreamAppendError, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
@@ -74,8 +74,8 @@ fn snapshots_and_the_applied_state_have_the_released_bytes() {
     let meta = SnapshotMeta { last_log_id: Some(id(20)), last_membership: membership.clone() };
     pin(meta, &[&[1, 6, 20, 1, 6, 10], MEMBERS, &[0]]);
     pin(SnapshotResponse::<TypeConfig> { vote: leader() }, &[LEADER]);
-    pin(Applied { log_id: Some(id(20)), membership }, &[&[1, 6, 20, 1, 6, 10], MEMBERS]);
-    pin(Applied::default(), &[&[0, 0, 0, 0]]);
+    pin(AppliedPosition { log_id: Some(id(20)), membership }, &[&[1, 6, 20, 1, 6, 10], MEMBERS]);
+    pin(AppliedPosition::default(), &[&[0, 0, 0, 0]]);
 }
 
 #[test]

@@ -41,7 +41,7 @@
 use crate::handle::RaftConfig;
 use crate::io::create_dir_durably;
 use crate::log::{LogConfig, LogStore};
-use crate::loss::Certainty;
+use crate::loss::FormerLogCertainty;
 use crate::restore::{self, Files};
 use crate::snapshots::{MAX_FILE_BYTES, SnapshotStore};
 use crate::start::StartError;
@@ -58,7 +58,7 @@ use strandline_metadata::registry::{ContextState, DEFAULT_CONTEXT, MAX_NUMBER};
 use strandline_metadata::version::SCHEMA_REGISTRY_SINCE;
 use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, Rejection, machine, snapshot};
 use strandline_record::{LeaderEpoch, PartitionEpoch};
-use strandline_storage::disk::{Disk, OpenMode, PatientReads};
+use strandline_storage::disk::{Disk, OpenMode, RetryingReads};
 use strandline_storage::worker::ThreadHost;
 use uuid::Uuid;
 
@@ -219,8 +219,9 @@ async fn read_state(
     let committed = log.read_committed().await?.map_or(0, |id| id.index);
     Ok(MetadataCopy {
         committed: committed.min(position.index),
-        is_incomplete: loss
-            .is_some_and(|loss| loss.end.certainty == Certainty::Unknown || loss.end.last > complete),
+        is_incomplete: loss.is_some_and(|loss| {
+            loss.end.certainty == FormerLogCertainty::Unknown || loss.end.last > complete
+        }),
         term: vote.map_or(0, |vote| vote.leader_id.term).max(position.term),
         image,
         position,
@@ -379,7 +380,7 @@ fn host() -> ThreadHost {
 
 fn copy_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.create_dir_all(to)?;
-    let reads = PatientReads::new(disk);
+    let reads = RetryingReads::new(disk);
     for file in disk.read_dir(from)?.into_iter().filter(|entry| !entry.is_dir) {
         // Unreadable blocks become zeros, which count as damage.
         let mut bytes = vec![0; file.len.min(MAX_FILE_BYTES) as usize];

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   key                              value (postcard)
-//!   m                                version, Applied, scalars of the image; then the checksum, u64 BE
+//!   m                                version, AppliedPosition, scalars of the image; then the checksum, u64 BE
 //!   b │ broker id u64 BE             Broker
 //!   t │ topic id 16                  Topic
 //!   p │ topic id 16 │ partition BE   Partition

@@ -24,7 +24,7 @@ pub const DEFERRED_ENTRIES: u64 = 4096;
 
 /// Position up to which entries were applied, and the membership at that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
+pub struct AppliedPosition {
     pub log_id: Option<LogId>,
     pub membership: StoredMembership,
 }
@@ -32,7 +32,7 @@ pub struct Applied {
 /// The state that a [`StateStore`] stores.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoredState {
-    pub applied: Applied,
+    pub applied: AppliedPosition,
     pub image: Arc<Image>,
 }
 

@@ -11,7 +11,7 @@
 //! store that does not match it is unreadable. Earlier builds ignore the checksum, and write `m` without one.
 
 use super::items::{Changes, all_items, encode, invalid, part_key, put, read_item, write_changes};
-use super::{Applied, StateStore, StoredState};
+use super::{AppliedPosition, StateStore, StoredState};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -78,7 +78,7 @@ impl Checksum {
 #[derive(Serialize, Deserialize)]
 struct Meta {
     version: u32,
-    applied: Applied,
+    applied: AppliedPosition,
     index: u64,
     cluster_id: Option<Uuid>,
     formed_at_ms: i64,

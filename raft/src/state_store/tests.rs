@@ -2,7 +2,7 @@
 // Reason: sled works on real files, and so do these tests.
 #![allow(clippy::disallowed_methods)]
 
-use super::{Applied, MemoryStateStore, SledStore, StateStore, StoredState};
+use super::{AppliedPosition, MemoryStateStore, SledStore, StateStore, StoredState};
 use crate::types::LogId;
 use proptest::prelude::*;
 use std::path::Path;
@@ -156,7 +156,7 @@ fn topic_on_one_broker(partitions: usize) -> [Command; 3] {
 fn stored(image: &Image) -> StoredState {
     let log_id = Some(LogId::new(4_u64.into(), image.index));
     StoredState {
-        applied: Applied { log_id, membership: Default::default() },
+        applied: AppliedPosition { log_id, membership: Default::default() },
         image: Arc::new(image.clone()),
     }
 }

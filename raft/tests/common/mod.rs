@@ -30,44 +30,44 @@ pub fn eager_snapshots(config: &mut RaftConfig) {
 
 /// Storage of a node.
 #[derive(Clone)]
-pub enum Place {
+pub enum NodeStorage {
     Real(PathBuf),
     Sim(SimDisk),
 }
 
-impl Place {
+impl NodeStorage {
     fn disk(&self) -> Arc<dyn Disk> {
         match self {
-            Place::Real(_) => Arc::new(RealDisk::new()),
-            Place::Sim(disk) => Arc::new(disk.clone()),
+            NodeStorage::Real(_) => Arc::new(RealDisk::new()),
+            NodeStorage::Sim(disk) => Arc::new(disk.clone()),
         }
     }
 
     pub fn dir(&self) -> PathBuf {
         match self {
-            Place::Real(dir) => dir.join("raft"),
-            Place::Sim(_) => "/data/raft".into(),
+            NodeStorage::Real(dir) => dir.join("raft"),
+            NodeStorage::Sim(_) => "/data/raft".into(),
         }
     }
 
     pub fn sled_dir(&self) -> PathBuf {
         match self {
-            Place::Real(dir) => dir.join("state"),
-            Place::Sim(_) => unreachable!("the simulation has no sled"),
+            NodeStorage::Real(dir) => dir.join("state"),
+            NodeStorage::Sim(_) => unreachable!("the simulation has no sled"),
         }
     }
 
     fn state_store(&self) -> Box<dyn StateStore> {
         match self {
-            Place::Real(_) => Box::new(SledStore::new(&self.sled_dir())),
-            Place::Sim(_) => Box::new(MemoryStateStore::default()),
+            NodeStorage::Real(_) => Box::new(SledStore::new(&self.sled_dir())),
+            NodeStorage::Sim(_) => Box::new(MemoryStateStore::default()),
         }
     }
 }
 
 pub struct TestNode {
     pub id: u64,
-    pub place: Place,
+    pub storage: NodeStorage,
     pub address: String,
     pub tune: fn(&mut RaftConfig),
     /// The cluster to which its data directory is bound.
@@ -76,8 +76,8 @@ pub struct TestNode {
 }
 
 impl TestNode {
-    pub fn new(id: u64, place: Place, tune: fn(&mut RaftConfig)) -> Self {
-        TestNode { id, place, address: format!("node-{id}"), tune, cluster: None, running: None }
+    pub fn new(id: u64, storage: NodeStorage, tune: fn(&mut RaftConfig)) -> Self {
+        TestNode { id, storage, address: format!("node-{id}"), tune, cluster: None, running: None }
     }
 
     pub fn handle(&self) -> &RaftHandle {
@@ -99,11 +99,11 @@ impl TestNode {
     pub fn try_start(&mut self) -> Result<(), strandline_raft::StartError> {
         assert!(self.running.is_none());
         let process = Process::with_test_clock();
-        let mut config = RaftConfig::new(self.id, self.place.dir(), 7 + self.id);
+        let mut config = RaftConfig::new(self.id, self.storage.dir(), 7 + self.id);
         config.cluster = self.cluster;
         (self.tune)(&mut config);
-        let disk = self.place.disk();
-        let store = self.place.state_store();
+        let disk = self.storage.disk();
+        let store = self.storage.state_store();
         let workers = process.workers();
         let starting = process.spawn(RaftHandle::start(config, disk, workers, store, connect()));
         let handle = block_on(starting).unwrap()?;
@@ -115,14 +115,16 @@ impl TestNode {
     /// Stops the node at once: its tasks and workers end, and its connections close.
     pub fn kill(&mut self) {
         drop(self.running.take().expect("the node runs"));
-        if let Place::Sim(disk) = &self.place {
+        if let NodeStorage::Sim(disk) = &self.storage {
             disk.crash();
         }
     }
 
     /// The machine loses power.
     pub fn power_loss(&mut self) {
-        let Place::Sim(disk) = self.place.clone() else { unreachable!("only a simulated disk forgets") };
+        let NodeStorage::Sim(disk) = self.storage.clone() else {
+            unreachable!("only a simulated disk forgets")
+        };
         drop(self.running.take().expect("the node runs"));
         disk.power_loss();
     }
@@ -190,25 +192,25 @@ impl Cluster {
     /// A cluster of `voters` nodes on real directories, which has a leader.
     pub fn real(voters: u64, tune: fn(&mut RaftConfig)) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
-        let place = |id| Place::Real(dir.path().join(format!("node-{id}")));
-        let mut cluster = Cluster::form((1..=voters).map(|id| (id, place(id))).collect(), tune);
+        let storage = |id| NodeStorage::Real(dir.path().join(format!("node-{id}")));
+        let mut cluster = Cluster::form((1..=voters).map(|id| (id, storage(id))).collect(), tune);
         cluster._dir = Some(dir);
         cluster
     }
 
     pub fn simulated(voters: u64, tune: fn(&mut RaftConfig)) -> Cluster {
-        let places = (1..=voters).map(|id| (id, Place::Sim(sim_disk(id))));
-        Cluster::form(places.collect(), tune)
+        let storages = (1..=voters).map(|id| (id, NodeStorage::Sim(sim_disk(id))));
+        Cluster::form(storages.collect(), tune)
     }
 
     /// Running nodes on simulated disks that are no cluster yet.
     pub fn unformed(nodes: u64) -> Cluster {
-        Cluster::start((1..=nodes).map(|id| (id, Place::Sim(sim_disk(id)))).collect(), |_| {})
+        Cluster::start((1..=nodes).map(|id| (id, NodeStorage::Sim(sim_disk(id)))).collect(), |_| {})
     }
 
-    fn start(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
+    fn start(storages: BTreeMap<u64, NodeStorage>, tune: fn(&mut RaftConfig)) -> Cluster {
         let mut nodes: BTreeMap<u64, TestNode> =
-            places.into_iter().map(|(id, place)| (id, TestNode::new(id, place, tune))).collect();
+            storages.into_iter().map(|(id, storage)| (id, TestNode::new(id, storage, tune))).collect();
         nodes.values_mut().for_each(TestNode::start);
         Cluster { nodes, _dir: None }
     }
@@ -219,8 +221,8 @@ impl Cluster {
         block_on(self.nodes[&1].handle().initialize(members)).unwrap();
     }
 
-    fn form(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
-        let cluster = Cluster::start(places, tune);
+    fn form(storages: BTreeMap<u64, NodeStorage>, tune: fn(&mut RaftConfig)) -> Cluster {
+        let cluster = Cluster::start(storages, tune);
         cluster.initialize();
         cluster.leader();
         // As the node does it when it forms a cluster.
@@ -232,11 +234,11 @@ impl Cluster {
 
     /// Starts a further node that is not a member yet.
     pub fn add_node(&mut self, id: u64, tune: fn(&mut RaftConfig)) -> String {
-        let place = match &self._dir {
-            Some(dir) => Place::Real(dir.path().join(format!("node-{id}"))),
-            None => Place::Sim(sim_disk(id)),
+        let storage = match &self._dir {
+            Some(dir) => NodeStorage::Real(dir.path().join(format!("node-{id}"))),
+            None => NodeStorage::Sim(sim_disk(id)),
         };
-        let mut node = TestNode::new(id, place, tune);
+        let mut node = TestNode::new(id, storage, tune);
         node.start();
         let address = node.address.clone();
         self.nodes.insert(id, node);
@@ -296,7 +298,7 @@ impl Cluster {
         })
     }
 
-    /// Proposes the registration of a broker with this id. Returns whether it was answered.
+    /// Proposes the registration of a broker with this id. Returns whether it got a response.
     pub fn register(&self, from: u64, number: u64) -> bool {
         let handle = self.handle(from);
         let response = block_on(handle.propose(registration(number), PATIENCE));

@@ -4,7 +4,7 @@ use crate::log::CAPACITY;
 use crate::metadata::{BROKERS, EVERYBODY, NONE, has, size};
 use crate::model::Replication;
 use crate::replica::{Leader, Role};
-use crate::state::{Action, Kept, State};
+use crate::state::{Action, State, SurvivingLog};
 
 impl Replication {
     pub(crate) fn enabled(&self, s: &State, out: &mut Vec<Action>) {
@@ -20,7 +20,7 @@ impl Replication {
             }
         }
         out.extend((0..s.net.len()).map(Action::Deliver));
-        if s.response.is_some() {
+        if s.answer.is_some() {
             out.push(Action::DeliverAnswer);
         }
         // Raft waits for brokers whose images are too far behind.
@@ -71,14 +71,14 @@ impl Replication {
             let end = replica.log.end();
             for keep in durable..=end {
                 if bounds.partial_loss || keep == durable || keep == end {
-                    out.push(Action::Crash(b, Kept::UpTo(keep)));
+                    out.push(Action::Crash(b, SurvivingLog::UpTo(keep)));
                 }
             }
             if replica.disk.start() != replica.log.start() || replica.disk.end() != durable {
-                out.push(Action::Crash(b, Kept::Disk));
+                out.push(Action::Crash(b, SurvivingLog::Disk));
             }
             if replica.flush.is_some_and(|flush| !flush.current) {
-                out.push(Action::Crash(b, Kept::Flushing));
+                out.push(Action::Crash(b, SurvivingLog::Flushing));
             }
         }
         // Each replica is damaged at most once, and only one at a time.

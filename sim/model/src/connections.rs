@@ -1,4 +1,4 @@
-//! The connection rule for older transactional clients (`node/src/front/kafka/late.rs` and `takeovers.rs`): one connection to one node,
+//! The connection rule for older transactional clients (`node/src/front/kafka/late_requests.rs` and `takeovers.rs`): one connection to one node,
 //! whose image lags, and another node that coordinates the id whenever it is unfenced.
 //!
 //! The client gives the connection up with one request in it, which may arrive at any later time. It must be refused

@@ -107,7 +107,7 @@ impl Replication {
     }
 
     /// Truncates or appends, depending on the leader's response.
-    pub(crate) fn handle_answer(&self, s: &mut State, message: Message) {
+    pub(crate) fn handle_response(&self, s: &mut State, message: Message) {
         let rules = &self.rules;
         let replica = &mut s.replicas[message.follower as usize];
         let Role::Follower { epoch, member } = replica.role else { return };

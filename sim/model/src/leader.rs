@@ -111,7 +111,7 @@ impl Replication {
             self.advance_high_watermark(s, b);
             return;
         }
-        let body = self.answer(&mut s.replicas[b], &message);
+        let body = self.respond(&mut s.replicas[b], &message);
         self.advance_high_watermark(s, b);
         // A response without news for the follower would only add states.
         let follower = &s.replicas[f];
@@ -130,7 +130,7 @@ impl Replication {
 
     /// Responds with the point where the logs diverge or with the next records, and records the acknowledged
     /// end.
-    fn answer(&self, replica: &mut Replica, message: &Message) -> Body {
+    fn respond(&self, replica: &mut Replica, message: &Message) -> Body {
         let rules = &self.rules;
         let Body::Fetch { broker_epoch, flushed } = message.body else { unreachable!("a fetch") };
         let log = replica.log;
@@ -194,7 +194,7 @@ impl Replication {
         replica.acks[f] = Some(ack);
     }
 
-    /// Whether the leader would answer `ListOffsets(latest)` and fetches at the end.
+    /// Whether the leader would respond to `ListOffsets(latest)` and fetches at the end.
     pub(crate) fn tells_the_end(&self, replica: &Replica) -> bool {
         match &replica.role {
             Role::Leader(leader) => {

@@ -41,9 +41,9 @@ fn main() -> ExitCode {
 
 fn named(scenarios: &str) -> Vec<&str> {
     match scenarios {
-        "quick" => scenarios::names(scenarios::Set::Quick),
-        "deep" => scenarios::names(scenarios::Set::Deep),
-        "wide" => scenarios::names(scenarios::Set::Wide),
+        "quick" => scenarios::names(scenarios::SearchKind::Quick),
+        "deep" => scenarios::names(scenarios::SearchKind::Deep),
+        "wide" => scenarios::names(scenarios::SearchKind::Wide),
         names => names.split(',').collect(),
     }
 }

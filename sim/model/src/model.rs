@@ -5,7 +5,7 @@ use crate::log::Log;
 use crate::metadata::{AlterPartition, BROKERS, Metadata, Verdict, has};
 use crate::replica::{Flush, Replica};
 use crate::rules::Rules;
-use crate::state::{Action, Answer, Body, Bounds, Kept, Message, State, Used};
+use crate::state::{Action, Answer, Body, Bounds, Message, State, SurvivingLog, Used};
 use stateright::{Model, Property};
 
 pub struct Replication {
@@ -43,7 +43,7 @@ impl Model for Replication {
             history: vec![metadata],
             net: vec![],
             alters: vec![],
-            response: None,
+            answer: None,
             committed: Log::EMPTY,
             lineage: 0,
             deleted: 0,
@@ -102,8 +102,8 @@ impl Replication {
             }
             Action::Deliver(i) => {
                 let message = s.net.remove(i);
-                if message.is_answer() {
-                    self.handle_answer(s, message);
+                if message.is_response() {
+                    self.handle_response(s, message);
                 } else {
                     self.handle_request(s, message);
                 }
@@ -113,8 +113,8 @@ impl Replication {
                 s.replicas[b].leader_mut()?.forget_proposals();
                 self.advance_high_watermark(s, b);
             }
-            Action::Apply(i, answered) => self.apply_alter(s, i, answered),
-            Action::DeliverAnswer => self.deliver_answer(s),
+            Action::Apply(i, responds) => self.apply_alter(s, i, responds),
+            Action::DeliverAnswer => self.deliver_response(s),
             Action::Image(b, to) => {
                 s.replicas[b].image = to;
                 self.take_role(s, b);
@@ -268,7 +268,7 @@ impl Replication {
         self.advance_high_watermark(s, b);
     }
 
-    fn apply_alter(&self, s: &mut State, i: usize, answered: bool) {
+    fn apply_alter(&self, s: &mut State, i: usize, responds: bool) {
         let alter = s.alters.remove(i);
         let verdict = match s.agreed().alter_partition(&alter, &self.rules) {
             Ok(next) => {
@@ -281,8 +281,8 @@ impl Replication {
             }
             Err(verdict) => verdict,
         };
-        if answered {
-            s.response = Some(Answer {
+        if responds {
+            s.answer = Some(Answer {
                 to: alter.requester,
                 leader_epoch: alter.leader_epoch,
                 named: alter.partition_epoch,
@@ -291,8 +291,8 @@ impl Replication {
         }
     }
 
-    fn deliver_answer(&self, s: &mut State) {
-        let Some(response) = s.response.take() else { return };
+    fn deliver_response(&self, s: &mut State) {
+        let Some(response) = s.answer.take() else { return };
         let b = response.to as usize;
         let Some(leader) = s.replicas[b].leader_mut().filter(|l| l.epoch == response.leader_epoch) else {
             return;
@@ -314,15 +314,15 @@ impl Replication {
 
     /// Power loss: the broker forgets what is in memory only. Its high watermark is saved as far as the log was
     /// flushed.
-    fn crash(s: &mut State, b: usize, kept: Kept) {
+    fn crash(s: &mut State, b: usize, kept: SurvivingLog) {
         let replica = &mut s.replicas[b];
         let (known, epoch) = replica.saved.unwrap_or((replica.high_watermark, replica.high_watermark_epoch));
         let saved = known.min(replica.flushed);
         let flush = replica.flush.take();
         match kept {
-            Kept::Disk => replica.log = replica.disk,
-            Kept::Flushing => replica.log = flush.map_or(replica.disk, |flush| flush.log),
-            Kept::UpTo(end) => replica.log.truncate(end),
+            SurvivingLog::Disk => replica.log = replica.disk,
+            SurvivingLog::Flushing => replica.log = flush.map_or(replica.disk, |flush| flush.log),
+            SurvivingLog::UpTo(end) => replica.log.truncate(end),
         }
         replica.up = false;
         replica.disk = replica.log;
@@ -333,7 +333,7 @@ impl Replication {
         replica.led_until = 0;
         replica.leave_role();
         // Responses to the broker are lost with its connections. Its requests may still arrive.
-        s.net.retain(|m| m.follower as usize != b || !m.is_answer());
+        s.net.retain(|m| m.follower as usize != b || !m.is_response());
     }
 
     pub(crate) fn moves_replicas(&self) -> bool {

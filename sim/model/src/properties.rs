@@ -185,7 +185,7 @@ fn pending(s: &State, is: impl Fn(&Replica, Body) -> bool) -> bool {
     s.net.iter().any(|message| {
         let replica = &s.replicas[message.follower as usize];
         let follows = matches!(replica.role, Role::Follower { epoch, .. } if epoch == message.leader_epoch);
-        follows && message.is_answer() && replica.log.end() == message.next && is(replica, message.body)
+        follows && message.is_response() && replica.log.end() == message.next && is(replica, message.body)
     })
 }
 

@@ -4,7 +4,7 @@ use crate::state::Bounds;
 
 /// How a scenario is searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Set {
+pub enum SearchKind {
     /// Searched completely by the tests, in seconds.
     Quick,
     /// Searched completely on request, or up to a limit of some million states. Each takes a minute or two.
@@ -18,8 +18,8 @@ pub enum Set {
 macro_rules! scenarios {
     ($($set:ident $name:literal $(like $base:literal)? => $($field:ident: $value:expr),+;)+) => {
         /// The names of the scenarios in a set.
-        pub fn names(set: Set) -> Vec<&'static str> {
-            [$((Set::$set, $name)),+].into_iter().filter(|row| row.0 == set).map(|row| row.1).collect()
+        pub fn names(set: SearchKind) -> Vec<&'static str> {
+            [$((SearchKind::$set, $name)),+].into_iter().filter(|row| row.0 == set).map(|row| row.1).collect()
         }
 
         /// # Panics

@@ -30,7 +30,7 @@ pub struct Failure {
 pub fn exhaust(rules: Rules, scenario: &str, limit: usize) -> Report {
     let model = Replication { rules, bounds: scenarios::bounds(scenario) };
     let properties = model.properties().into_iter().map(|each| (each, AtomicBool::new(false))).collect();
-    let checker = Combined { model, properties }
+    let checker = CombinedModel { model, properties }
         .checker()
         .threads(1)
         .finish_when(HasDiscoveries::AnyFailures)
@@ -55,13 +55,13 @@ pub fn exhaust(rules: Rules, scenario: &str, limit: usize) -> Report {
 
 /// The model with all its properties as one. In each state, stateright looks up the name of each property in
 /// a concurrent map, which would take a third of the time.
-struct Combined {
+struct CombinedModel {
     model: Replication,
     /// Each property, and whether it is an event that was reached.
     properties: Vec<(Property<Replication>, AtomicBool)>,
 }
 
-impl Combined {
+impl CombinedModel {
     /// Notes the events that this state reaches, and returns the first property that fails in it.
     fn check(&self, state: &State) -> Option<&'static str> {
         for (property, reached) in self.properties.iter().filter(|(_, reached)| !reached.load(Relaxed)) {
@@ -77,7 +77,7 @@ impl Combined {
     }
 }
 
-impl Model for Combined {
+impl Model for CombinedModel {
     type State = State;
     type Action = Action;
 

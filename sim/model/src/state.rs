@@ -151,7 +151,7 @@ pub struct Message {
 }
 
 impl Message {
-    pub fn is_answer(&self) -> bool {
+    pub fn is_response(&self) -> bool {
         !matches!(self.body, Body::Fetch { .. } | Body::Ack { .. })
     }
 }
@@ -172,7 +172,7 @@ pub struct State {
     pub history: Vec<Metadata>,
     pub net: Vec<Message>,
     pub alters: Vec<AlterPartition>,
-    pub response: Option<Answer>,
+    pub answer: Option<Answer>,
     /// Records that were ever below the high watermark of a leader, that is visible and acknowledged, since
     /// the unclean election of epoch `lineage` if there was one. Records lost in an unclean election are
     /// excused, later ones are not.
@@ -233,7 +233,7 @@ pub enum Action {
     /// Retention or DeleteRecords deletes records below this offset.
     Delete(usize, u8),
     /// Power loss.
-    Crash(usize, Kept),
+    Crash(usize, SurvivingLog),
     /// The disk of a broker that is down loses the records from this offset.
     LoseTail(usize, u8),
     Restart(usize),
@@ -245,7 +245,7 @@ pub enum Action {
 
 /// State of the log after a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kept {
+pub enum SurvivingLog {
     /// The disk as it was before the last truncations and deletions.
     Disk,
     /// The log that the current flush was writing.

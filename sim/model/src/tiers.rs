@@ -22,7 +22,7 @@ pub enum Rule {
     CurrentEpoch,
     /// Rule 4: local retention stops at the agreed remote end, not at the uploaded one.
     AgreedEnd,
-    /// Rule 5: a deletion is answered when its log start is agreed.
+    /// Rule 5: a deletion gets its response when its log start is agreed.
     AgreedStart,
     /// Rule 7: a log that ends below the remote end begins again there.
     ReachesRemoteEnd,

@@ -13,7 +13,7 @@ const LIMIT: usize = 10_000_000;
 #[test]
 fn no_property_fails_with_all_rules_on_and_everything_is_reached() {
     let mut reached = BTreeSet::new();
-    for scenario in scenarios::names(scenarios::Set::Quick) {
+    for scenario in scenarios::names(scenarios::SearchKind::Quick) {
         let report = exhaust(Rules::all(), scenario, quick_or_whole(20_000, LIMIT));
         if let Some(failure) = report.failure {
             panic!("{scenario}: {} fails: {:#?}\n{:?}", failure.property, failure.actions, failure.state);

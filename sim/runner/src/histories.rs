@@ -2,7 +2,7 @@
 
 use super::cli::Histories;
 use super::verdict::Verdict;
-use super::{COMMIT, say, years};
+use super::{COMMIT, print_line, years};
 use std::io;
 use strandline_walks::histories::{self, Report, STARTS};
 
@@ -17,15 +17,15 @@ pub fn play(options: &Histories) -> io::Result<Verdict> {
     let mut all = Report::default();
     for start in STARTS.iter().filter(|_| options.events > 0) {
         let report = histories::explore(start, options.events.into());
-        say(&format!("{start:<6}  {report}"))?;
+        print_line(&format!("{start:<6}  {report}"))?;
         all.merge(report);
     }
     let mut random = Report::default();
     for number in 0..options.seeds {
         random.merge(histories::wander(options.from.wrapping_add(number), RANDOM_EVENTS));
     }
-    say(&format!("random  {random}"))?;
+    print_line(&format!("random  {random}"))?;
     all.merge(random);
-    say(&format!("{} histories in all, with commit {COMMIT}.", all.histories))?;
-    Ok(years::verdict(all.faults.keys().next().copied()))
+    print_line(&format!("{} histories in all, with commit {COMMIT}.", all.histories))?;
+    Ok(years::verdict(all.broken_rules.keys().next().copied()))
 }

@@ -2,7 +2,7 @@
 //! whichever node leads it is slow. The cluster must stop passing that load around (I61). Then the usual faults meet it.
 
 use super::common::before_faults;
-use super::{Condition, bounded};
+use super::{Condition, latency_bounds};
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::invariants::i61_marks::Marks;
@@ -33,7 +33,7 @@ const LOADED: Duration = Duration::from_secs(50);
 const FAULTY: Duration = Duration::from_secs(10);
 
 fn setup(plan: &mut RunPlan, _: Seed) {
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     plan.topics[0].settings.partitions = 2;
     // The usual readers seek back now and then, which would be a second load.
     plan.readers = 0;
@@ -45,7 +45,7 @@ fn setup(plan: &mut RunPlan, _: Seed) {
         producer.compression = Compression::None;
     };
     plan.overrides.node = |config| {
-        bounded::use_default_limits(config);
+        latency_bounds::use_default_limits(config);
         config.tail_cache_bytes = 48 << 10;
         // At any drawn rate, the scrub alone would use up the bandwidth of all nodes.
         config.scrub_bytes_per_second = 0;
@@ -58,7 +58,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     // Only the scrub would find it.
     harness.schedule.retain(|fault| fault.kind != FaultKind::BitRot);
     before_faults(harness, |harness| {
-        bounded::warm_up(harness)?;
+        latency_bounds::warm_up(harness)?;
         harness.run_for(FILLING)?;
         for id in harness.world.node_ids() {
             harness.injector.limit_bandwidth(&harness.world, id, bytes_per_second);
@@ -85,8 +85,8 @@ fn watch_marks(harness: &mut Harness<'_>) -> Result<(), Failure> {
     while harness.world.now_us() < until_us {
         harness.run_for(Duration::from_millis(100))?;
         let Some(image) = harness.newest_image() else { continue };
-        let marked = image.slow.keys().filter(|id| image.is_relieved(**id)).map(|id| id.0);
-        marks.see(marked.collect()).map_err(Failure::Liveness)?;
+        let marked = image.slow.keys().filter(|id| image.is_slow_or_demoted(**id)).map(|id| id.0);
+        marks.observe(marked.collect()).map_err(Failure::Liveness)?;
         reports_overload = image.slow.keys().any(|id| image.overload(*id).is_some());
     }
     harness.world.trace().note("run", format_args!("under load: {marks:?}"));

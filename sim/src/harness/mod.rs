@@ -1,11 +1,11 @@
 //! Drives one run step by step: owns its world, injects faults, feeds client events to the checks, and waits
 //! for conditions. Explorations and scenarios use the same harness; only the phase with faults differs.
 
-mod admission;
+mod access_progress;
 mod audit;
 pub mod controls;
 mod fault_history;
-mod lasting;
+mod lasting_faults;
 mod owners;
 pub mod progress;
 pub mod schedule;
@@ -20,7 +20,7 @@ use crate::history::{Attempt, Event, EventKind, Outcome, TopicSettings};
 use crate::invariants;
 use crate::invariants::Violation;
 use crate::invariants::i19_liveness::{self, LeaderWaits, converged, converged_except};
-use crate::invariants::i56_served::Service;
+use crate::invariants::i56_served::ClientWaits;
 use crate::observe::NodeView;
 use crate::run::{Recovery, WorkCounters};
 use crate::run_plan::{GROUP, RunPlan};
@@ -29,17 +29,17 @@ use crate::trace::Trace;
 use crate::watch::Watcher;
 use crate::workload::admin::{AdminCommand, AdminCommands, operate};
 use crate::workload::auditor::Auditor;
-use crate::workload::http::HttpUser;
-use crate::workload::kafka::KafkaUser;
+use crate::workload::http::HttpProcess;
+use crate::workload::kafka::KafkaClient;
 use crate::workload::read::read_everything;
 use crate::workload::{self, Signal, access, group, http, kafka, offsets, produce, read, registry};
 use crate::world::{ClientWorld, Failure, World, software};
-use admission::AdmissionProgress;
+use access_progress::AccessProgress;
 use fault_history::FaultHistory;
-use owners::Owners;
-use progress::Progress;
+use owners::PartitionOwners;
+use progress::ReadProgress;
 use schedule::Schedule;
-use serving::{Predecessor, Serving};
+use serving::{Predecessor, ServiceProgress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -80,16 +80,16 @@ pub struct Harness<'a> {
     pub(crate) final_check: fn(&mut Harness<'_>) -> Result<(), Failure>,
     recovers_within: Duration,
     /// Service that SDK clients received since the cluster last converged.
-    serving: Option<Serving>,
+    serving: Option<ServiceProgress>,
     /// The same for clients of the Kafka listener or of the gateway, kept apart so that an SDK client that is
     /// served cannot hide one of these that is not.
-    front_serving: Option<(Serving, Progress)>,
+    front_serving: Option<(ServiceProgress, ReadProgress)>,
     /// The waits of all clients, while I56 holds.
-    service: Option<Service>,
+    client_waits: Option<ClientWaits>,
     /// Requests of guests since the cluster last converged.
-    admission: AdmissionProgress,
+    access_progress: AccessProgress,
     transactions: TransactionProgress,
-    owners: Owners,
+    owners: PartitionOwners,
     watcher: &'a mut dyn Watcher,
 }
 
@@ -135,10 +135,10 @@ impl Harness<'_> {
             recovers_within,
             serving: None,
             front_serving: None,
-            service: None,
-            admission: AdmissionProgress::default(),
+            client_waits: None,
+            access_progress: AccessProgress::default(),
             transactions: TransactionProgress::default(),
-            owners: Owners::default(),
+            owners: PartitionOwners::default(),
             watcher,
         }
     }
@@ -185,7 +185,7 @@ impl Harness<'_> {
         self.report_faults();
         let mut served = Ok(());
         for event in self.world.take_events() {
-            served = served.and(self.follow_service(&event));
+            served = served.and(self.follow_client_waits(&event));
             let client = self.client_of(&event);
             let is = |prefixes: &[&str]| {
                 client.as_deref().is_some_and(|name| prefixes.iter().any(|one| name.starts_with(one)))
@@ -194,7 +194,7 @@ impl Harness<'_> {
             self.work.count(&event, front.as_deref());
             self.watcher.event(&event);
             self.owners.follow(&event);
-            self.admission.follow(&event);
+            self.access_progress.follow(&event);
             self.excuse_gap(&event);
             match (&front, &mut self.serving, &mut self.front_serving) {
                 _ if is(&[workload::transactions::NAME]) => {
@@ -411,10 +411,10 @@ impl Harness<'_> {
             let code = async move |world| group::join(world, plan.clone(), stop.clone()).await;
             self.world.add_client(&name, software(code));
         }
-        for (name, user) in self.plan.kafka_users(&self.world.kafka_bootstrap()) {
+        for (name, user) in self.plan.kafka_clients(&self.world.kafka_bootstrap()) {
             self.world.add_client(&name, user.software(stop.clone()));
         }
-        for (name, user) in self.plan.http_users(&bootstrap) {
+        for (name, user) in self.plan.http_processes(&bootstrap) {
             self.world.add_client(&name, user.software(stop.clone()));
         }
         let addresses = access::Addresses { grpc: bootstrap.clone(), kafka: self.world.kafka_bootstrap() };
@@ -439,7 +439,9 @@ impl Harness<'_> {
         if self.plan.access.is_none() {
             return Ok(());
         }
-        self.until(FORMING, "the cluster does not decide about guests", |harness| harness.admission.reached())
+        self.until(FORMING, "the cluster does not decide about guests", |harness| {
+            harness.access_progress.reached()
+        })
     }
 
     pub fn converge(&mut self) -> Result<(), Failure> {
@@ -453,7 +455,7 @@ impl Harness<'_> {
             {
                 let now = harness.world.now_us();
                 led_after = leaderless.is_empty().then_some(now - healed);
-                waits.see(now, &leaderless, &harness.injector.awaiting_operator(&harness.world));
+                waits.observe(now, &leaderless, &harness.injector.awaiting_operator(&harness.world));
             }
             delays = harness.delayed_returns();
             harness.has_recovered(&delays.keys().copied().collect())
@@ -478,7 +480,7 @@ impl Harness<'_> {
     fn delayed_returns(&self) -> BTreeMap<u64, Duration> {
         let mut delays = BTreeMap::new();
         let Some(image) = self.newest_image() else { return delays };
-        for (id, slow) in image.slow.iter().filter(|(id, _)| image.is_relieved(**id)) {
+        for (id, slow) in image.slow.iter().filter(|(id, _)| image.is_slow_or_demoted(**id)) {
             let relapses = slow.relapses.min(self.fault_history.hits(id.0).saturating_sub(1));
             if relapses > 0 {
                 delays.insert(id.0, Duration::from_secs((10 << relapses.min(4)) - 10));
@@ -526,19 +528,19 @@ impl Harness<'_> {
         let members = self.plan.members;
         let readers = self.plan.readers + members.min(1);
         let groups = (members > 0).then(|| GROUP.to_owned()).into_iter().collect();
-        let users = self.plan.kafka_users(&self.world.kafka_bootstrap());
-        let http = self.plan.http_users(&self.world.bootstrap());
-        let kafka_writes = users.iter().filter_map(|(_, user)| KafkaUser::writes_to(user));
-        let http_writes = http.iter().filter_map(|(_, user)| HttpUser::writes_to(user));
+        let users = self.plan.kafka_clients(&self.world.kafka_bootstrap());
+        let http = self.plan.http_processes(&self.world.bootstrap());
+        let kafka_writes = users.iter().filter_map(|(_, user)| KafkaClient::writes_to(user));
+        let http_writes = http.iter().filter_map(|(_, user)| HttpProcess::writes_to(user));
         let front_topics = kafka_writes.chain(http_writes).map(str::to_owned).collect();
         let kafka_groups = self.plan.kafka_groups();
         let readers_of_kafka = users.iter().filter(|(_, user)| user.reads()).map(|(name, _)| name);
         let readers_of_http = http.iter().filter(|(_, user)| user.reads()).map(|(name, _)| name);
         let roles = readers_of_kafka.chain(readers_of_http).map(|name| progress::role_of(name));
         let roles: BTreeSet<&str> = roles.collect();
-        self.serving = Some(Serving::default());
+        self.serving = Some(ServiceProgress::default());
         self.front_serving = Some(Default::default());
-        self.admission = AdmissionProgress::default();
+        self.access_progress = AccessProgress::default();
         self.transactions.expect(self.world.client_names());
         let before = self.work;
         self.until(self.recovers_within, "some clients are not served again", |harness| {
@@ -549,7 +551,7 @@ impl Harness<'_> {
             progress.reached(&roles)?;
             harness.transactions.served()?;
             if harness.plan.access.is_some() {
-                harness.admission.reached()?;
+                harness.access_progress.reached()?;
             }
             if harness.plan.registry.is_some() {
                 registry::served(&before, &harness.work)?;
@@ -563,7 +565,7 @@ impl Harness<'_> {
     pub fn refused_none(&self) -> Result<(), Failure> {
         let front = self.front_serving.as_ref().map(|(serving, _)| serving);
         let mut all = self.serving.iter().chain(front);
-        all.try_for_each(Serving::refused_none).map_err(|refused| {
+        all.try_for_each(ServiceProgress::refused_none).map_err(|refused| {
             let what = format!("the healed cluster refused a record: {refused}");
             Failure::Liveness(Violation { invariant: i19_liveness::NAME, what })
         })

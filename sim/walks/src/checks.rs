@@ -218,7 +218,7 @@ impl World {
             self.trace.push(line);
         }
         while !self.responses.is_empty() {
-            let line = self.answer_arrives(0);
+            let line = self.response_arrives(0);
             self.trace.push(line);
         }
         let last = self.history.len() - 1;

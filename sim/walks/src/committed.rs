@@ -7,7 +7,7 @@ use strandline_record::LeaderEpoch;
 /// Records that were ever below the high watermark of a leader, that is visible and acknowledged. An unclean
 /// election voids them: the records that its leader, or a later one, makes visible start a new history.
 #[derive(Debug, Default)]
-pub struct Committed {
+pub struct CommittedRecords {
     /// Start of the current history: its first leader had no records below.
     pub start: i64,
     pub records: Vec<Record>,
@@ -18,7 +18,7 @@ pub struct Committed {
     deleted: BTreeSet<u64>,
 }
 
-impl Committed {
+impl CommittedRecords {
     pub fn end(&self) -> i64 {
         self.start + self.records.len() as i64
     }

@@ -13,13 +13,13 @@
 mod checks;
 mod cluster;
 mod committed;
-mod dice;
+mod external_steps;
 mod findings;
 pub mod histories;
 mod log;
 mod outcomes;
-mod outside;
 mod profile;
+mod rng;
 mod steps;
 mod world;
 pub mod years;

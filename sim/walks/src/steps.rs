@@ -10,9 +10,9 @@ use strandline_metadata::{Command, Response};
 use strandline_record::{BrokerId, Offset};
 
 /// Independent random numbers derived from one number.
-pub struct Dice(u64);
+pub struct StepRng(u64);
 
-impl Dice {
+impl StepRng {
     pub fn below(&mut self, n: u64) -> u64 {
         self.0 = mix(self.0);
         self.0 % n.max(1)
@@ -35,8 +35,8 @@ fn line(describes: bool, what: fmt::Arguments<'_>) -> String {
 
 impl World {
     pub fn step(&mut self, number: u64) {
-        let mut dice = Dice(number);
-        type Step = fn(&mut World, &mut Dice) -> Option<String>;
+        let mut rng = StepRng(number);
+        type Step = fn(&mut World, &mut StepRng) -> Option<String>;
         let w = &self.profile.weights;
         let table: [(u64, Step); 24] = [
             (w.produce, World::produce),
@@ -51,7 +51,7 @@ impl World {
             (w.image, World::image_moves),
             (w.tick, World::tick),
             (w.apply, World::apply_proposal),
-            (w.response, World::alter_answer),
+            (w.response, World::deliver_alter_response),
             (w.maintain, World::maintain),
             (w.crash, World::crash),
             (w.clean_stop, World::clean_stop),
@@ -66,26 +66,26 @@ impl World {
         ];
         // Tries several steps until one is possible.
         for _ in 0..6 {
-            let mut at = dice.below(table.iter().map(|(weight, _)| weight).sum());
+            let mut at = rng.below(table.iter().map(|(weight, _)| weight).sum());
             let chosen = table.iter().find(|(weight, _)| {
                 let chosen = at < *weight;
                 at = at.saturating_sub(*weight);
                 chosen
             });
             let (_, step) = chosen.expect("below the sum of the weights");
-            if let Some(line) = step(self, &mut dice) {
+            if let Some(line) = step(self, &mut rng) {
                 self.trace.push(line);
                 return;
             }
         }
     }
 
-    fn produce(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn produce(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let now_ms = self.now_ms;
         let node = self.nodes.get_mut(&id)?;
         let Position::Leader(leader) = &mut node.position else { return None };
-        let acks = if dice.one_in(4) { Acks::Leader } else { Acks::All };
+        let acks = if rng.one_in(4) { Acks::Leader } else { Acks::All };
         match leader.check_produce(acks) {
             Ok(()) => {}
             Err(ProduceRefusal::NotEnoughReplicas { .. }) => {
@@ -94,7 +94,7 @@ impl World {
             }
             Err(ProduceRefusal::Deposed(_)) => return None,
         }
-        for _ in 0..=dice.below(2) {
+        for _ in 0..=rng.below(2) {
             self.next_value += 1;
             node.log.append(Record { epoch: leader.epoch(), value: self.next_value });
         }
@@ -105,18 +105,18 @@ impl World {
         Some(line)
     }
 
-    fn flush_start(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn flush_start(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let node = self.nodes.get_mut(&id)?;
         let token = node.flush_token()?;
         (node.log.flushes.len() < 3).then(|| node.log.start_flush(token))?;
         Some(format!("{id} begins to flush up to {}", node.log.end()))
     }
 
-    fn flush_done(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn flush_done(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let under_way = self.nodes[&id].log.flushes.len() as u64;
-        (under_way > 0).then(|| self.flush_completes(id, dice.below(under_way) as usize))
+        (under_way > 0).then(|| self.flush_completes(id, rng.below(under_way) as usize))
     }
 
     /// Flushes everything at once.
@@ -163,8 +163,8 @@ impl World {
         format!("{id} has flushed up to {end}")
     }
 
-    fn request(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn request(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         self.request_of(id)
     }
 
@@ -176,18 +176,18 @@ impl World {
         Some(line(self.describes, format_args!("{id} asks {}: {request:?}", follower.leader())))
     }
 
-    fn deliver(&mut self, dice: &mut Dice) -> Option<String> {
+    fn deliver(&mut self, rng: &mut StepRng) -> Option<String> {
         if self.net.is_empty() {
             return None;
         }
         // Mostly the oldest message: streams keep their order.
-        let any = dice.below(self.net.len() as u64) as usize;
-        let index = if dice.one_in(self.profile.disorder) { any } else { 0 };
-        let at_most = 1 + dice.below(4) as usize;
+        let any = rng.below(self.net.len() as u64) as usize;
+        let index = if rng.one_in(self.profile.disorder) { any } else { 0 };
+        let at_most = 1 + rng.below(4) as usize;
         let mut message = self.net.remove(index);
         if let Message::Fetch { to, .. } | Message::Ack { to, .. } = &mut message
             && !matches!(self.nodes[to].position, Position::Leader(_))
-            && dice.one_in(self.profile.disorder)
+            && rng.one_in(self.profile.disorder)
         {
             // As if the message had been in flight for long: it goes to the leader at that time.
             let leads = |id: &BrokerId| matches!(self.nodes[id].position, Position::Leader(_));
@@ -232,7 +232,7 @@ impl World {
                 if let Some(outcome) = outcome.filter(|_| !is_gone) {
                     let response =
                         FetchResponse { number: request.number, leader_epoch: leader.epoch(), outcome };
-                    self.net.push(Message::Answer { to: from, response, records: vec![] });
+                    self.net.push(Message::Answer { to: from, answer: response, records: vec![] });
                 }
                 self.carry_out(to, effects);
                 self.push_to(to, from, at_most);
@@ -243,16 +243,18 @@ impl World {
                 let (_, effects) = leader.follower_ack(&ack, now_ms);
                 self.carry_out(to, effects);
             }
-            Message::Answer { to, response, records } => self.answered(to, response, records),
+            Message::Answer { to, answer: response, records } => {
+                self.deliver_fetch_response(to, response, records)
+            }
         }
     }
 
-    fn answered(&mut self, id: BrokerId, response: FetchResponse, records: Vec<Record>) {
+    fn deliver_fetch_response(&mut self, id: BrokerId, response: FetchResponse, records: Vec<Record>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Position::Follower(follower) = &mut node.position else { return };
         let log = &node.log;
         let own_end = |epoch| log.end_of_epoch(epoch).map_or(Offset(log.start), |(_, end)| end);
-        let learned = match follower.answer(&response, Offset(log.start), own_end) {
+        let learned = match follower.handle_response(&response, Offset(log.start), own_end) {
             Action::Ignore => {
                 self.stats.ignored += 1;
                 None
@@ -287,10 +289,10 @@ impl World {
     }
 
     /// A leader responds to a waiting request, with records if there are some, else with its offsets.
-    fn push(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
-        let to = dice.broker();
-        self.push_to(id, to, 1 + dice.below(4) as usize).then(|| format!("{id} pushes to {to}"))
+    fn push(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
+        let to = rng.broker();
+        self.push_to(id, to, 1 + rng.below(4) as usize).then(|| format!("{id} pushes to {to}"))
     }
 
     pub fn push_to(&mut self, id: BrokerId, to: BrokerId, at_most: usize) -> bool {
@@ -311,60 +313,60 @@ impl World {
             node.waiting.remove(&to);
         }
         let response = FetchResponse { number, leader_epoch, outcome };
-        self.net.push(Message::Answer { to, response, records });
+        self.net.push(Message::Answer { to, answer: response, records });
         true
     }
 
-    fn duplicate(&mut self, dice: &mut Dice) -> Option<String> {
-        if dice.one_in(3) && !self.proposals.is_empty() {
-            let index = dice.below(self.proposals.len() as u64) as usize;
+    fn duplicate(&mut self, rng: &mut StepRng) -> Option<String> {
+        if rng.one_in(3) && !self.proposals.is_empty() {
+            let index = rng.below(self.proposals.len() as u64) as usize;
             self.proposals.push(self.proposals[index].clone());
             return Some(line(self.describes, format_args!("repeated: {:?}", self.proposals[index])));
         }
         if self.net.is_empty() {
             return None;
         }
-        let index = dice.below(self.net.len() as u64) as usize;
+        let index = rng.below(self.net.len() as u64) as usize;
         self.net.push(self.net[index].clone());
         Some(line(self.describes, format_args!("repeated: {:?}", self.net[index])))
     }
 
-    fn lose(&mut self, dice: &mut Dice) -> Option<String> {
-        if dice.one_in(3) && !self.proposals.is_empty() {
-            let index = dice.below(self.proposals.len() as u64) as usize;
+    fn lose(&mut self, rng: &mut StepRng) -> Option<String> {
+        if rng.one_in(3) && !self.proposals.is_empty() {
+            let index = rng.below(self.proposals.len() as u64) as usize;
             let lost = self.proposals.remove(index);
             return Some(line(self.describes, format_args!("lost: {lost:?}")));
         }
         if self.net.is_empty() {
             return None;
         }
-        let lost = self.net.remove(dice.below(self.net.len() as u64) as usize);
+        let lost = self.net.remove(rng.below(self.net.len() as u64) as usize);
         Some(line(self.describes, format_args!("lost: {lost:?}")))
     }
 
-    fn disconnect(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn disconnect(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let Position::Follower(follower) = &mut self.nodes.get_mut(&id)?.position else { return None };
         follower.disconnected();
         Some(format!("{id} has lost its stream"))
     }
 
-    fn image_moves(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn image_moves(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let at = self.nodes[&id].image;
         let last = self.history.len() - 1;
         if !self.nodes[&id].up || at == last {
             return None;
         }
-        let to = if dice.one_in(2) { last } else { at + 1 + dice.below((last - at) as u64) as usize };
+        let to = if rng.one_in(2) { last } else { at + 1 + rng.below((last - at) as u64) as usize };
         let partition = self.history[to].partition(TP);
         let line = line(self.describes, format_args!("{id} sees image {to} of {last}: {partition:?}"));
         self.see_image(id, to);
         Some(line)
     }
 
-    fn tick(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    fn tick(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         self.tick_of(id)
     }
 
@@ -378,50 +380,50 @@ impl World {
         line
     }
 
-    fn time_passes(&mut self, dice: &mut Dice) -> Option<String> {
-        let ms = 1 + dice.below(400);
+    fn time_passes(&mut self, rng: &mut StepRng) -> Option<String> {
+        let ms = 1 + rng.below(400);
         self.now_ms += ms;
         Some(format!("{ms} ms pass"))
     }
 
-    fn apply_proposal(&mut self, dice: &mut Dice) -> Option<String> {
+    fn apply_proposal(&mut self, rng: &mut StepRng) -> Option<String> {
         if self.proposals.is_empty() {
             return None;
         }
-        let index = dice.below(self.proposals.len() as u64) as usize;
+        let index = rng.below(self.proposals.len() as u64) as usize;
         let command = self.proposals.remove(index);
-        let answered = !dice.one_in(3);
-        Some(self.agree_on(command, answered))
+        let responds = !rng.one_in(3);
+        Some(self.agree_on(command, responds))
     }
 
-    pub fn agree_on(&mut self, command: Command, answered: bool) -> String {
+    pub fn agree_on(&mut self, command: Command, responds: bool) -> String {
         let response = self.apply(&command);
         self.check_proposals_end(&command, &response);
         let line = line(self.describes, format_args!("agreed: {command:?} -> {response:?}"));
-        if let (Command::AlterPartition { requester, .. }, true) = (&command, answered) {
-            let answer = match response {
+        if let (Command::AlterPartition { requester, .. }, true) = (&command, responds) {
+            let result = match response {
                 Response::Partition(partition) => Ok(partition),
                 Response::Rejected(rejection) => Err(rejection),
                 other => panic!("not an answer: {other:?}"),
             };
-            self.responses.push((*requester, answer));
+            self.responses.push((*requester, result));
         }
         line
     }
 
-    fn alter_answer(&mut self, dice: &mut Dice) -> Option<String> {
+    fn deliver_alter_response(&mut self, rng: &mut StepRng) -> Option<String> {
         if self.responses.is_empty() {
             return None;
         }
-        let index = dice.below(self.responses.len() as u64) as usize;
-        Some(self.answer_arrives(index))
+        let index = rng.below(self.responses.len() as u64) as usize;
+        Some(self.response_arrives(index))
     }
 
-    pub fn answer_arrives(&mut self, index: usize) -> String {
+    pub fn response_arrives(&mut self, index: usize) -> String {
         let (to, response) = self.responses.remove(index);
         let now_ms = self.now_ms;
         if let Position::Leader(leader) = &mut self.node(to).position {
-            let effects = leader.alter_answer(response.as_ref(), now_ms);
+            let effects = leader.handle_alter_response(response.as_ref(), now_ms);
             self.carry_out(to, effects);
         }
         line(self.describes, format_args!("answer to {to}: {response:?}"))
@@ -429,14 +431,14 @@ impl World {
 
     /// A broker, or the controller for it, takes the next step that its state requires: start, register,
     /// report, unfence, elect.
-    fn maintain(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
-        let found = (self.profile.weights.damage > 0 && dice.one_in(4)).then(|| dice.below(64));
-        let answer_lost = dice.one_in(8);
-        self.attend_to(id, found, answer_lost)
+    fn maintain(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
+        let found = (self.profile.weights.damage > 0 && rng.one_in(4)).then(|| rng.below(64));
+        let is_response_lost = rng.one_in(8);
+        self.attend_to(id, found, is_response_lost)
     }
 
-    pub fn attend_to(&mut self, id: BrokerId, found: Option<u64>, answer_lost: bool) -> Option<String> {
+    pub fn attend_to(&mut self, id: BrokerId, found: Option<u64>, is_response_lost: bool) -> Option<String> {
         let agreed = self.agreed().broker(id).expect("registered at the beginning").clone();
         let image_epoch = self.image(id).broker(id).map(|broker| broker.epoch);
         let partition = self.image(id).partition(TP).cloned();
@@ -457,11 +459,11 @@ impl World {
         if node.registered != Some(agreed.epoch) {
             let clean_epoch = node.clean_epoch.take();
             self.register(id, clean_epoch);
-            if answer_lost {
+            if is_response_lost {
                 self.node(id).registered = None;
             }
             self.take_role(id);
-            return Some(format!("{id} registers (clean: {clean_epoch:?}), answer lost: {answer_lost}"));
+            return Some(format!("{id} registers (clean: {clean_epoch:?}), answer lost: {is_response_lost}"));
         }
         let epoch = agreed.epoch;
         if partition.is_some_and(|partition| node.replica.has_unreported_damage(epoch, &partition)) {

@@ -1,6 +1,6 @@
 //! The cluster: brokers, agreed history, and everything in flight between them.
 
-use crate::committed::Committed;
+use crate::committed::CommittedRecords;
 use crate::log::{Log, Record};
 use crate::profile::Profile;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub struct World {
     pub net: Vec<Message>,
     pub proposals: Vec<Command>,
     pub responses: Vec<(BrokerId, Result<Partition, Rejection>)>,
-    pub committed: Committed,
+    pub committed: CommittedRecords,
     /// Set if a high watermark passed an offset that already had another value.
     pub broken: Option<String>,
     pub next_value: u64,
@@ -80,7 +80,7 @@ pub enum Message {
     },
     Answer {
         to: BrokerId,
-        response: FetchResponse,
+        answer: FetchResponse,
         records: Vec<Record>,
     },
 }
@@ -159,8 +159,8 @@ impl Node {
         self.flushed = self.flushed.min(end);
     }
 
-    fn repaired(&mut self) {
-        self.replica.repaired(Offset(self.log.start), Offset(self.log.end()));
+    fn lost_end_truncated(&mut self) {
+        self.replica.lost_end_truncated(Offset(self.log.start), Offset(self.log.end()));
     }
 
     fn log_state(&self) -> LogState {
@@ -180,7 +180,7 @@ impl World {
             net: vec![],
             proposals: vec![],
             responses: vec![],
-            committed: Committed::default(),
+            committed: CommittedRecords::default(),
             broken: None,
             next_value: 0,
             high_watermarks: BTreeMap::new(),
@@ -300,7 +300,7 @@ impl World {
                     return self.carry_out(id, effects);
                 }
                 RoleChange::MarkDamaged { .. } => panic!("{id} has records of a later epoch"),
-                RoleChange::Repair { .. } => node.repaired(),
+                RoleChange::TruncateLostEnd { .. } => node.lost_end_truncated(),
             }
         };
         node.leave_role();
@@ -308,7 +308,7 @@ impl World {
             Role::Idle(IdleReason::NotReplica) => {
                 node.log.reset(0);
                 node.flushed = 0;
-                node.repaired();
+                node.lost_end_truncated();
             }
             Role::Idle(_) => {}
             Role::Leader { epoch } => {

@@ -56,7 +56,7 @@ fn nothing_acknowledged_is_lost_through_power_losses() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_while_the_isr_changes_and_answers_are_late() {
+fn nothing_acknowledged_is_lost_while_the_isr_changes_and_responses_are_late() {
     let s = walk("isr changes");
     reached!(s.isr_grows, s.isr_shrinks, s.rejected_alters, s.proposals_again, s.acks);
 }

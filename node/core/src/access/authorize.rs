@@ -182,9 +182,9 @@ impl Rules {
         self.verdict(client, kind, name).map_or(default, |(allowed, denied)| Operations(allowed & !denied))
     }
 
-    /// The operations that a client may carry out on a subject of the schema registry. Rights on `topic`, to which the
-    /// subject belongs, count as well: `Describe` for those who read or write it, and `Write` for those who write it if
-    /// `writers_register`. A rule that denies something on the subject wins.
+    /// The operations that a client may carry out on a subject of the schema registry. Permissions on `topic`, to which
+    /// the subject belongs, count as well: `Describe` for those who read or write it, and `Write` for those who write
+    /// it if `writers_register`. A rule that denies something on the subject wins.
     ///
     /// Where everything without a rule is open, the subjects of a topic with rules are not.
     pub fn allowed_on_subject(

@@ -1,4 +1,4 @@
-//! Logins and rights of clients, as pure functions:
+//! Authentication and authorization of clients, as pure functions:
 //!
 //! * `authorize`: an index of the access rules, and the decision for one operation;
 //! * `filter`: selection of access rules for lists and removals;

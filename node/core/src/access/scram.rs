@@ -207,7 +207,7 @@ impl std::fmt::Debug for Exchange {
 }
 
 impl Exchange {
-    /// Answers the first message. `ours` is this node's part of the nonce: random, printable, without commas.
+    /// Responds to the first message. `ours` is this node's part of the nonce: random, printable, without commas.
     pub fn begin(
         mechanism: ScramMechanism,
         first: &FirstMessage,

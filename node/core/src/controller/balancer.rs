@@ -29,9 +29,9 @@
 use super::plan::{PlannedMove, Scope, plan_moves_after};
 use super::ranking::{NodeState, usual_bytes};
 use super::reassignment::{self, has_begun};
-use super::restoration::Fitness;
+use super::restoration::BrokerConditions;
 use super::space::Space;
-use super::{Controller, Effect, Subject};
+use super::{Controller, Effect, ProposalKey};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::{Command, Image};
@@ -128,16 +128,16 @@ impl Controller {
     pub(super) fn balance_replicas(
         &mut self,
         image: &Image,
-        fitness: &Fitness,
+        conditions: &BrokerConditions,
         copying: usize,
         now_ms: u64,
         commands: &mut Vec<Command>,
         effects: &mut Vec<Effect>,
     ) {
-        if self.conditions.balancing != Balancing::On {
+        if self.plan_inputs.balancing != Balancing::On {
             self.balancer = Balancer::default();
             self.index.moved_from.clear();
-            if self.conditions.balancing == Balancing::Paused {
+            if self.plan_inputs.balancing == Balancing::Paused {
                 self.cancel_balancing(image, now_ms, commands);
             }
             return;
@@ -149,7 +149,7 @@ impl Controller {
             self.balancer.schedule(later_ms);
         }
         self.balancer.awaits_node = self
-            .conditions
+            .plan_inputs
             .nodes
             .iter()
             .any(|node| !node.is_leaving && (!node.is_up || self.sessions.is_shutting_down(node.id)));
@@ -176,7 +176,7 @@ impl Controller {
             NextPlan::NotNeeded => {}
             NextPlan::Scheduled { due_ms } if now_ms < *due_ms => {}
             NextPlan::Scheduled { .. } => {
-                if self.balancer.balanced_nodes == Some(lasting_states(&self.conditions.nodes)) {
+                if self.balancer.balanced_nodes == Some(lasting_states(&self.plan_inputs.nodes)) {
                     self.balancer.next_plan = NextPlan::NotNeeded;
                 } else {
                     let awaited = self.ask_all_sizes(image, effects);
@@ -186,7 +186,7 @@ impl Controller {
             }
             NextPlan::CollectingSizes { awaited, until_ms } => {
                 if awaited.is_empty() {
-                    self.make_plan(image, fitness, now_ms);
+                    self.make_plan(image, conditions, now_ms);
                 } else if now_ms >= *until_ms {
                     self.balancer.start_over(later_ms);
                 }
@@ -207,7 +207,7 @@ impl Controller {
     /// Whether partitions have grown or shrunk enough for another look at their sizes.
     fn has_room_drifted(&self, now_ms: u64) -> bool {
         let Some(Measurement { at_ms, room: before }) = &self.balancer.last_measurement else { return false };
-        let lasting = self.conditions.nodes.iter().filter(|node| !node.is_leaving).count();
+        let lasting = self.plan_inputs.nodes.iter().filter(|node| !node.is_leaving).count();
         let limit = usual_bytes(self.index.loads.values().copied(), lasting) / DRIFT_SHARE;
         now_ms >= at_ms + SIZES_PAUSE_MS
             && self.room.iter().any(|(id, room)| before.get(id).is_none_or(|old| old.abs_diff(*room) > limit))
@@ -228,14 +228,14 @@ impl Controller {
         asked
     }
 
-    fn make_plan(&mut self, image: &Image, fitness: &Fitness, now_ms: u64) {
+    fn make_plan(&mut self, image: &Image, conditions: &BrokerConditions, now_ms: u64) {
         assert!(!self.balancer.awaits_node, "no plan is made while a node is expected back");
         self.balancer.next_plan = NextPlan::NotNeeded;
         self.balancer.last_measurement = Some(Measurement { at_ms: now_ms, room: self.room.clone() });
         let space = Space::with_sizes(self.room.clone(), self.index.sizes().collect());
         let scope = Scope { moves_pinned: false, evens_leaders: self.config.balance_after_ms != u64::MAX };
-        let fitness = Fitness { space, ..fitness.clone() };
-        self.balancer.moves = plan_moves_after(image, &fitness, scope, &self.index.moved_from).into();
+        let conditions = BrokerConditions { space, ..conditions.clone() };
+        self.balancer.moves = plan_moves_after(image, &conditions, scope, &self.index.moved_from).into();
         if !self.balancer.moves.is_empty() {
             return;
         }
@@ -244,8 +244,8 @@ impl Controller {
         // with that node.
         let left_out = self.index.leaderless.keys().chain(image.new_replicas.keys());
         let mut left_out = left_out.filter_map(|tp| image.partition(*tp));
-        if left_out.all(|partition| partition.replicas.iter().any(|id| fitness.lost.contains(id))) {
-            self.balancer.balanced_nodes = Some(lasting_states(&self.conditions.nodes));
+        if left_out.all(|partition| partition.replicas.iter().any(|id| conditions.lost.contains(id))) {
+            self.balancer.balanced_nodes = Some(lasting_states(&self.plan_inputs.nodes));
         }
     }
 
@@ -284,7 +284,7 @@ impl Controller {
                 self.balancer.schedule(now_ms.saturating_add(self.config.balance_delay_ms));
                 continue;
             }
-            if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
+            if self.proposals.is_due(ProposalKey::Reassignment(tp), now_ms) {
                 let partition_epoch = partition.partition_epoch;
                 let target = change.to.clone();
                 commands.push(if copies {
@@ -309,7 +309,7 @@ impl Controller {
             let Some(partition) = image.partition(tp) else { continue };
             let is_own = image.move_rule(tp).is_some() && !image.is_ordered(tp);
             let is_copied = has_begun(partition) && !image.new_replicas.contains_key(&tp);
-            if is_own && !is_copied && self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
+            if is_own && !is_copied && self.proposals.is_due(ProposalKey::Reassignment(tp), now_ms) {
                 commands.push(reassignment::cancel(image, tp, partition));
             }
         }

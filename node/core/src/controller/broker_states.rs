@@ -19,7 +19,7 @@
 //! stays so, and is not compared again. So single deaths never add up to a mass failure, even if a dead node keeps a
 //! partition's only replica. A node that was drained and stopped is replaced at once.
 
-use super::{Controller, Effect, Membership, Subject};
+use super::{Controller, Effect, Membership, ProposalKey};
 use crate::disk::DiskHealth;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::version::BROKER_STATES_SINCE;
@@ -191,7 +191,7 @@ impl Controller {
         let step_ms = (limit_ms / RECORDS_PER_OUTAGE).max(RECORD_PAUSE_MS);
         let next_ms = before.outage_ms.saturating_add(step_ms).min(limit_ms);
         let has_aged = before.outage_ms < limit_ms && outage_ms >= next_ms;
-        if (state != before.state || has_aged) && self.proposals.is_due(Subject::State(id), now_ms) {
+        if (state != before.state || has_aged) && self.proposals.is_due(ProposalKey::State(id), now_ms) {
             let recorded = RecordedState { state, outage_ms };
             effects.push(Effect::Propose(Command::SetBrokerState { id, recorded, seen: image.index }));
         }

@@ -28,7 +28,7 @@ const START_SESSIONS: u64 = 3;
 
 /// Reason why a controller hands its work over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub enum HandOverReason {
     /// Raft reaches the other brokers, but their heartbeats do not arrive.
     Deaf,
     /// The disk is stalled, or its reads fail.
@@ -61,7 +61,7 @@ impl Controller {
             let lives = image.is_alive(*id) && !image.is_draining(*id);
             // A new controller has not heard of every disk yet.
             let has_good_disk = self.sessions.has_good_disk(*id);
-            (Reverse((lives, !image.is_relieved(*id), has_good_disk)), self.sessions.disk(*id), *id)
+            (Reverse((lives, !image.is_slow_or_demoted(*id), has_good_disk)), self.sessions.disk(*id), *id)
         })
     }
 
@@ -85,18 +85,18 @@ impl Controller {
         let deaf = has_lasted || self.is_deaf(image, membership, now_ms);
         let is_broken = matches!(self.sessions.disk(self.me), DiskHealth::Failing | DiskHealth::Stalled);
         let (reason, pause_ms) = if deaf {
-            (Unfit::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms)
-        } else if image.is_relieved(self.me) {
-            (Unfit::Slow, timeout_ms)
+            (HandOverReason::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms)
+        } else if image.is_slow_or_demoted(self.me) {
+            (HandOverReason::Slow, timeout_ms)
         } else if is_broken {
-            (Unfit::Disk, self.config.hand_over_pause_ms)
+            (HandOverReason::Disk, self.config.hand_over_pause_ms)
         } else {
             return now_ms < self.doubts_until_ms;
         };
         let pauses = self.handed_over_ms.is_some_and(|at| now_ms < at.saturating_add(pause_ms));
         if !pauses
             && let Some(to) = self.successor(image, membership)
-            && (deaf || self.sessions.has_good_disk(to) && !image.is_relieved(to))
+            && (deaf || self.sessions.has_good_disk(to) && !image.is_slow_or_demoted(to))
         {
             assert_ne!(to, self.me, "the controller hands over to another voter");
             self.handed_over_ms = Some(now_ms);

@@ -45,7 +45,7 @@ mod table;
 mod unclean_election;
 mod voters;
 
-pub use handover::Unfit;
+pub use handover::HandOverReason;
 pub use sessions::{Heartbeat, HeartbeatReply, HeartbeatVerdict, ProbeOutcome, ReportedDisk, StreamId};
 pub use table::PartitionTable;
 pub use unclean_election::{LogEnd, LogEndReport, most_complete_replica, unclean_election_command};
@@ -54,7 +54,7 @@ pub use voters::Membership;
 use balancer::Balancer;
 use broker_states::BrokerStates;
 use index::Index;
-use restoration::{Conditions, SpaceShortage};
+use restoration::{PlanInputs, SpaceShortage};
 use sessions::Sessions;
 use slow_brokers::SlowBrokers;
 use space::LogSizes;
@@ -171,7 +171,7 @@ pub enum Effect {
     /// Transfer Raft's leadership to this voter.
     TransferLeadership { to: BrokerId },
     /// The same, because this broker cannot do the controller's work.
-    HandOver { to: BrokerId, reason: Unfit },
+    HandOver { to: BrokerId, reason: HandOverReason },
 }
 
 /// Whether a change of the metadata touches brokers, topics or partitions.
@@ -199,8 +199,8 @@ pub struct Controller {
     /// Bytes that new replicas may take up on each broker, as far as it reports them.
     room: BTreeMap<BrokerId, u64>,
     sizes: LogSizes,
-    /// The conditions of the last plan.
-    conditions: Conditions,
+    /// The inputs of the last plan.
+    plan_inputs: PlanInputs,
     shortage: Option<SpaceShortage>,
     balancer: Balancer,
     planned_ms: u64,
@@ -229,7 +229,7 @@ impl Controller {
             replace_after_ms: BTreeMap::new(),
             room: BTreeMap::new(),
             sizes: LogSizes::default(),
-            conditions: Conditions::default(),
+            plan_inputs: PlanInputs::default(),
             shortage: None,
             balancer: Balancer::default(),
             planned_ms: 0,
@@ -413,9 +413,9 @@ impl Controller {
     }
 }
 
-/// The subject of a proposal or request, so that it is not repeated at once.
+/// Identifies a proposal or request, so that it is not repeated at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
+enum ProposalKey {
     Fence(BrokerId),
     Unfence(BrokerId),
     Slow(BrokerId),
@@ -433,11 +433,11 @@ enum Subject {
     LogSizes(BrokerId),
 }
 
-/// The time of the last proposal for each subject.
+/// The time of the last proposal for each key.
 #[derive(Clone, Debug)]
 struct Proposals {
     retry_ms: u64,
-    at: BTreeMap<Subject, u64>,
+    at: BTreeMap<ProposalKey, u64>,
 }
 
 impl Proposals {
@@ -445,13 +445,13 @@ impl Proposals {
         Proposals { retry_ms, at: BTreeMap::new() }
     }
 
-    /// Returns `true` and records the time, unless the subject was proposed less than `retry_ms` ago.
-    fn is_due(&mut self, subject: Subject, now_ms: u64) -> bool {
-        let last = self.at.get(&subject);
+    /// Returns `true` and records the time, unless the key was proposed less than `retry_ms` ago.
+    fn is_due(&mut self, key: ProposalKey, now_ms: u64) -> bool {
+        let last = self.at.get(&key);
         if last.is_some_and(|&at| now_ms < at + self.retry_ms) {
             return false;
         }
-        self.at.insert(subject, now_ms);
+        self.at.insert(key, now_ms);
         true
     }
 

@@ -5,7 +5,7 @@
 //! when they return. So a topic that is created while a node restarts has as many replicas as any other.
 
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, mix};
-use super::restoration::Fitness;
+use super::restoration::BrokerConditions;
 use strandline_metadata::Image;
 use strandline_record::{BrokerId, TopicId};
 
@@ -48,10 +48,10 @@ pub fn place_after(
     if !image.brokers.keys().any(|id| image.takes_replicas(*id)) {
         return Err(PlacementError::NoLiveBroker);
     }
-    let fitness = Fitness::of(image);
+    let conditions = BrokerConditions::of(image);
     // A node on standby gets its share of preferred leaders, for the time after it.
-    let states = NodeState::letting_all_lead(NodeState::of_all(image, &fitness));
-    let mut ranking = Ranking::new(image, states, &fitness.space);
+    let states = NodeState::letting_all_lead(NodeState::of_all(image, &conditions));
+    let mut ranking = Ranking::new(image, states, &conditions.space);
     let allowed =
         image.counted_brokers().filter(|broker| !broker.draining && !image.cordoned.contains(&broker.id));
     let candidates: Vec<NodeIndex> = allowed.filter_map(|broker| ranking.index(broker.id)).collect();

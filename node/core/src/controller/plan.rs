@@ -25,7 +25,7 @@ use super::ranking::{
     SPREAD_RESERVE, mix,
 };
 use super::reassignment;
-use super::restoration::Fitness;
+use super::restoration::BrokerConditions;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -92,19 +92,19 @@ impl PlannedMove {
 /// Returns the moves in the order in which they should be made: those that copy nothing, then by their rules. Partitions
 /// that are moving already, have no leader, or have a replica on a node that is away stay as they are. One with a replica
 /// that is lost or being drained only changes its order.
-pub fn plan_moves(image: &Image, fitness: &Fitness, scope: Scope) -> Vec<PlannedMove> {
-    plan_moves_after(image, fitness, scope, &BTreeMap::new())
+pub fn plan_moves(image: &Image, conditions: &BrokerConditions, scope: Scope) -> Vec<PlannedMove> {
+    plan_moves_after(image, conditions, scope, &BTreeMap::new())
 }
 
 /// Like [`plan_moves`], after moves for the same cause; `moved_from` has the replicas before them. Only the racks and full
 /// disks may undo such a move, or move its replica on.
 pub(super) fn plan_moves_after(
     image: &Image,
-    fitness: &Fitness,
+    conditions: &BrokerConditions,
     scope: Scope,
     moved_from: &BTreeMap<TopicPartition, Vec<BrokerId>>,
 ) -> Vec<PlannedMove> {
-    let mut plan = Plan::new(image, fitness, scope);
+    let mut plan = Plan::new(image, conditions, scope);
     for (tp, earlier) in moved_from {
         let Ok(position) = plan.entries.binary_search_by_key(tp, |entry| entry.tp) else { continue };
         let entry = &mut plan.entries[position];
@@ -176,17 +176,17 @@ struct Plan<'a> {
     room: Vec<u64>,
     /// The nodes that take replicas.
     targets: RackGroups,
-    /// See [`Fitness::failed`].
+    /// See [`BrokerConditions::failed`].
     failed: &'a BTreeSet<(TopicPartition, BrokerId)>,
     /// Number of changes so far.
     steps: usize,
 }
 
 impl<'a> Plan<'a> {
-    fn new(image: &'a Image, fitness: &'a Fitness, scope: Scope) -> Self {
+    fn new(image: &'a Image, conditions: &'a BrokerConditions, scope: Scope) -> Self {
         let mut entries = Vec::with_capacity(image.partitions.size());
-        let states = NodeState::of_all(image, fitness);
-        let mut ranking = Ranking::visiting(image, states, &fitness.space, &mut |nodes, counted| {
+        let states = NodeState::of_all(image, conditions);
+        let mut ranking = Ranking::visiting(image, states, &conditions.space, &mut |nodes, counted| {
             let CountedPartition { tp, partition, replicas, bytes } = counted;
             let mut states = replicas.iter().map(|index| &nodes[*index].state);
             let is_away = states.clone().any(|state| !state.is_up && !state.is_leaving);
@@ -220,8 +220,9 @@ impl<'a> Plan<'a> {
         for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.state.takes_replicas()) {
             targets.entry(node.rack).or_default().push(index);
         }
-        let room = nodes.iter().map(|node| fitness.space.room(node.state.id).unwrap_or(u64::MAX)).collect();
-        Plan { ranking, entries, held, room, targets, failed: &fitness.failed, steps: 0 }
+        let room =
+            nodes.iter().map(|node| conditions.space.room(node.state.id).unwrap_or(u64::MAX)).collect();
+        Plan { ranking, entries, held, room, targets, failed: &conditions.failed, steps: 0 }
     }
 
     fn moves(self) -> Vec<PlannedMove> {

@@ -3,7 +3,7 @@
 //! all redirected at once.
 
 use super::index::{better_leader, successors};
-use super::{Controller, Effect, Subject, propose_all};
+use super::{Controller, Effect, ProposalKey, propose_all};
 use crate::disk::DiskHealth;
 use strandline_metadata::{Command, Election, Image};
 use strandline_record::{BrokerId, TopicPartition};
@@ -42,7 +42,7 @@ impl Controller {
             if !leader_drains && worse {
                 continue; // It would be moved away again.
             }
-            if (stable || leader_drains) && self.proposals.is_due(Subject::Leader(tp), now_ms) {
+            if (stable || leader_drains) && self.proposals.is_due(ProposalKey::Leader(tp), now_ms) {
                 commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
             }
         }

@@ -18,7 +18,7 @@
 //! share its leaders evenly. Slow nodes and poor disks keep their preferred partitions: leadership already avoids them,
 //! and returns when they recover.
 
-use super::restoration::Fitness;
+use super::restoration::BrokerConditions;
 use super::space::Space;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,10 +89,10 @@ pub(super) struct NodeState {
 
 impl NodeState {
     /// The states of all registered nodes, by id.
-    pub fn of_all(image: &Image, fitness: &Fitness) -> Vec<NodeState> {
+    pub fn of_all(image: &Image, conditions: &BrokerConditions) -> Vec<NodeState> {
         let states = image.brokers.values().map(|broker| {
             let id = broker.id;
-            let is_leaving = broker.draining || fitness.lost.contains(&id);
+            let is_leaving = broker.draining || conditions.lost.contains(&id);
             let lacks_listener = image.lacking_listener.contains(&id);
             let is_on_standby = image.standby.contains(&id);
             NodeState {
@@ -105,9 +105,11 @@ impl NodeState {
                 lacks_listener,
                 is_on_standby,
                 may_lead: !is_leaving && !is_on_standby && !lacks_listener,
-                is_well: !broker.fenced && !fitness.unfit.contains(&id) && !image.is_relieved(id),
-                is_full: fitness.space.room(id) == Some(0),
-                refuses_records: fitness.refusing.contains(&id),
+                is_well: !broker.fenced
+                    && !conditions.ineligible.contains(&id)
+                    && !image.is_slow_or_demoted(id),
+                is_full: conditions.space.room(id) == Some(0),
+                refuses_records: conditions.refusing.contains(&id),
             }
         });
         states.collect()

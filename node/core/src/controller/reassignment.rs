@@ -19,9 +19,9 @@
 //! When a move gets another target, its unfinished copies to other brokers are removed first.
 
 use super::ranking::target_replicas;
-use super::restoration::{Fitness, Placer};
+use super::restoration::{BrokerConditions, Placer};
 use super::stalled_replicas::StalledReplicas;
-use super::{Controller, Effect, Subject, propose_all};
+use super::{Controller, Effect, ProposalKey, propose_all};
 use std::collections::BTreeSet;
 use strandline_metadata::version::{NEW_REPLICAS_SINCE, ORDERED_REASSIGNMENTS_SINCE};
 use strandline_metadata::{Command, Election, Image, Partition, TopicSettings};
@@ -45,13 +45,13 @@ pub struct DrainProgress {
 
 /// Progress of draining broker `id`. When nothing is left, the broker may be fenced and unregistered.
 pub fn drain_progress(image: &Image, id: BrokerId) -> DrainProgress {
-    drain_progress_on(image, &Fitness::of(image), id)
+    drain_progress_on(image, &BrokerConditions::of(image), id)
 }
 
 /// Like [`drain_progress`], with what is known of the brokers' disks.
-pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainProgress {
+pub fn drain_progress_on(image: &Image, conditions: &BrokerConditions, id: BrokerId) -> DrainProgress {
     let mut progress = DrainProgress::default();
-    let mut placer = Placer::new(image, fitness);
+    let mut placer = Placer::new(image, conditions);
     // Nothing is stuck on a broker that may keep its replicas.
     let drains = image.is_draining(id);
     let is_down = image.broker(id).is_some_and(|broker| broker.fenced);
@@ -144,7 +144,7 @@ impl Controller {
                 copying += 1;
             }
             let Some(command) = self.next_step(image, tp, partition) else { continue };
-            if self.proposals.is_due(Subject::Replicas(tp, partition.partition_epoch), now_ms) {
+            if self.proposals.is_due(ProposalKey::Replicas(tp, partition.partition_epoch), now_ms) {
                 commands.push(command);
             }
         }

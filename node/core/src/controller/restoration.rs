@@ -22,7 +22,7 @@
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, target_replicas};
 use super::reassignment::has_begun;
 use super::space::Space;
-use super::{Controller, Effect, Subject, admin_commands};
+use super::{Controller, Effect, ProposalKey, admin_commands};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
@@ -39,15 +39,15 @@ const SIZES_AHEAD: usize = 64;
 
 /// The state of brokers, as far as it decides about their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fitness {
+pub struct BrokerConditions {
     /// Brokers that have been down, or whose disks have taken no records, for so long that their replicas are replaced.
     pub lost: BTreeSet<BrokerId>,
     /// Replicas on other brokers that have not worked for as long.
     pub stalled: BTreeSet<(TopicPartition, BrokerId)>,
     /// The same, and those that were removed for that reason lately. Their brokers do not get these partitions again.
     pub failed: BTreeSet<(TopicPartition, BrokerId)>,
-    /// Brokers that are no place for a new replica at the moment.
-    pub unfit: BTreeSet<BrokerId>,
+    /// Brokers that cannot take a new replica at the moment.
+    pub ineligible: BTreeSet<BrokerId>,
     /// Brokers that have been down for so long that copies to them are begun again elsewhere.
     pub silent: BTreeSet<BrokerId>,
     /// Brokers whose disks have no room for copies that have begun. A slow disk does not belong here: often the copying
@@ -58,34 +58,35 @@ pub struct Fitness {
     pub space: Space,
 }
 
-impl Fitness {
+impl BrokerConditions {
     /// Returns the facts that the metadata has on every node: the recorded states of the brokers.
     pub fn of(image: &Image) -> Self {
-        let mut fitness = Fitness::default();
+        let mut conditions = BrokerConditions::default();
         for (&id, recorded) in &image.broker_states {
             if recorded.state.is_given_up() {
-                fitness.lost.insert(id);
+                conditions.lost.insert(id);
             }
             if matches!(recorded.state, BrokerState::NearlyFull | BrokerState::Full) {
-                fitness.unfit.insert(id);
-                fitness.full.insert(id);
+                conditions.ineligible.insert(id);
+                conditions.full.insert(id);
             }
             if recorded.state == BrokerState::Full {
-                fitness.refusing.insert(id);
+                conditions.refusing.insert(id);
             }
         }
-        fitness.space = Space::with_sizes(fitness.full.iter().map(|id| (*id, 0)).collect(), BTreeMap::new());
-        fitness
+        conditions.space =
+            Space::with_sizes(conditions.full.iter().map(|id| (*id, 0)).collect(), BTreeMap::new());
+        conditions
     }
 }
 
 /// The facts, other than partitions and sizes, on which plans depend. When they change, plans are made again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Conditions {
+pub(super) struct PlanInputs {
     pub nodes: Vec<NodeState>,
     pub balancing: Balancing,
     /// Without the space.
-    fitness: Fitness,
+    conditions: BrokerConditions,
     metadata_version: MetadataVersion,
 }
 
@@ -114,7 +115,7 @@ impl SpaceShortage {
 }
 
 impl Controller {
-    fn fitness(&mut self, image: &Image, now_ms: u64) -> Fitness {
+    fn conditions(&mut self, image: &Image, now_ms: u64) -> BrokerConditions {
         let refusing = self.states.matching(|state| state == BrokerState::Full);
         let mut failed_disks = refusing.clone();
         failed_disks.retain(|id| self.is_overdue(*id, now_ms));
@@ -125,11 +126,11 @@ impl Controller {
         let failed = self.stalls.failed();
         let mut silent = self.states.matching(BrokerState::is_fenced);
         silent.retain(|id| self.states.outage_ms(*id, now_ms) >= self.config.abandon_copy_after_ms);
-        let mut unfit = silent.clone();
-        unfit.extend(image.slow.keys().copied().filter(|id| image.is_relieved(*id)));
+        let mut ineligible = silent.clone();
+        ineligible.extend(image.slow.keys().copied().filter(|id| image.is_slow_or_demoted(*id)));
         let mut full = BTreeSet::new();
         for id in self.sessions.with_poor_disk() {
-            unfit.insert(id);
+            ineligible.insert(id);
             // A disk with two faults reports only the worse one.
             if self.sessions.disk(id).ends_copies() || self.room.get(&id) == Some(&0) {
                 full.insert(id);
@@ -138,7 +139,7 @@ impl Controller {
         let moving = self.index.reassigning.iter().chain(image.new_replicas.keys()).copied();
         let moving: BTreeSet<TopicPartition> = moving.collect();
         let space = Space::new(image, self.room.clone(), self.sizes.logs(), moving);
-        Fitness { lost, stalled, failed, unfit, silent, full, refusing, space }
+        BrokerConditions { lost, stalled, failed, ineligible, silent, full, refusing, space }
     }
 
     /// Begins reassignments: those that restore replicas, and then those of balancing. `copying` partitions copy data
@@ -151,33 +152,33 @@ impl Controller {
         commands: &mut Vec<Command>,
         effects: &mut Vec<Effect>,
     ) {
-        let fitness = self.fitness(image, now_ms);
-        let conditions = Conditions {
-            nodes: NodeState::of_all(image, &fitness),
+        let conditions = self.conditions(image, now_ms);
+        let plan_inputs = PlanInputs {
+            nodes: NodeState::of_all(image, &conditions),
             balancing: image.balancing(self.config.balances),
-            fitness: Fitness { space: Space::default(), ..fitness.clone() },
+            conditions: BrokerConditions { space: Space::default(), ..conditions.clone() },
             metadata_version: image.metadata_version,
         };
-        let has_changed = conditions != self.conditions;
+        let has_changed = plan_inputs != self.plan_inputs;
         if has_changed {
-            if self.balancer.admit_nodes(&conditions.nodes) {
+            if self.balancer.admit_nodes(&plan_inputs.nodes) {
                 // A new cause, for which each replica may move again.
                 self.index.moved_from.clear();
             }
-            self.conditions = conditions;
+            self.plan_inputs = plan_inputs;
             self.balancer.start_over(now_ms.saturating_add(self.config.balance_delay_ms));
         }
         let has_more_room = match &mut self.shortage {
-            Some(shortage) => shortage.may_have_ended(&fitness.space, now_ms),
+            Some(shortage) => shortage.may_have_ended(&conditions.space, now_ms),
             None => false,
         };
         if has_changed || has_more_room {
             self.shortage = None;
             self.index.retry_restorations();
         }
-        self.restore(image, &fitness, self.config.max_moves.saturating_sub(copying), now_ms, commands);
+        self.restore(image, &conditions, self.config.max_moves.saturating_sub(copying), now_ms, commands);
         self.ask_sizes(image, now_ms, effects);
-        self.balance_replicas(image, &fitness, copying, now_ms, commands, effects);
+        self.balance_replicas(image, &conditions, copying, now_ms, commands, effects);
     }
 
     /// Asks for the sizes of partitions that will be copied, or have a replica out of sync.
@@ -191,7 +192,7 @@ impl Controller {
         });
         for (id, partitions) in self.sizes.due_requests(image, now_ms) {
             let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { continue };
-            if self.proposals.is_due(Subject::LogSizes(id), now_ms) {
+            if self.proposals.is_due(ProposalKey::LogSizes(id), now_ms) {
                 self.stalls.asked(id, &partitions);
                 effects.push(Effect::AskLogSizes { id, endpoint: broker.endpoints.peer.clone(), partitions });
             }
@@ -199,11 +200,11 @@ impl Controller {
     }
 
     /// Gives up to `slots` partitions the replicas that they should have as a target. A partition for which nothing can be
-    /// done is not looked at again until it or the [`Conditions`] change.
+    /// done is not looked at again until it or the [`PlanInputs`] change.
     fn restore(
         &mut self,
         image: &Image,
-        fitness: &Fitness,
+        conditions: &BrokerConditions,
         slots: usize,
         now_ms: u64,
         commands: &mut Vec<Command>,
@@ -213,9 +214,9 @@ impl Controller {
             return;
         }
         // The broker that replaces a first replica will lead, and not the second replica.
-        let nodes = NodeState::letting_all_lead(self.conditions.nodes.clone());
-        let ranking = Ranking::with_loads(image, nodes, &fitness.space, &self.index.loads);
-        let mut placer = Placer::with_ranking(image, fitness, ranking);
+        let nodes = NodeState::letting_all_lead(self.plan_inputs.nodes.clone());
+        let ranking = Ranking::with_loads(image, nodes, &conditions.space, &self.index.loads);
+        let mut placer = Placer::with_ranking(image, conditions, ranking);
         let mut settled = Vec::new();
         let mut planned = 0;
         let mut unknown = 0;
@@ -236,8 +237,8 @@ impl Controller {
             if planned >= slots && !begun {
                 break;
             }
-            if image.is_ordered(tp) && image.new_replicas(tp).any(|id| fitness.full.contains(&id)) {
-                if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
+            if image.is_ordered(tp) && image.new_replicas(tp).any(|id| conditions.full.contains(&id)) {
+                if self.proposals.is_due(ProposalKey::Reassignment(tp), now_ms) {
                     commands.extend(admin_commands::cancel(image, tp, partition));
                 }
                 continue;
@@ -254,14 +255,14 @@ impl Controller {
                 }
                 continue;
             }
-            if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
+            if self.proposals.is_due(ProposalKey::Reassignment(tp), now_ms) {
                 placer.add_load(tp, target_replicas(partition), &target);
                 commands.push(Command::SetReassignment { tp, target: Some(target) });
             }
             planned += usize::from(!begun);
         }
         if placer.has_lacked_room && self.shortage.is_none() {
-            let room = self.room.keys().filter_map(|id| Some((*id, fitness.space.room(*id)?))).collect();
+            let room = self.room.keys().filter_map(|id| Some((*id, conditions.space.room(*id)?))).collect();
             self.shortage = Some(SpaceShortage { since_ms: now_ms, room });
         }
         for tp in settled {
@@ -273,7 +274,7 @@ impl Controller {
 /// Finds brokers that take over single replicas.
 pub struct Placer<'a> {
     image: &'a Image,
-    fitness: &'a Fitness,
+    conditions: &'a BrokerConditions,
     ranking: Ranking<'a>,
     candidates: Vec<NodeIndex>,
     /// Space left after the planned changes.
@@ -285,21 +286,24 @@ pub struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    pub fn new(image: &'a Image, fitness: &'a Fitness) -> Self {
-        let nodes = NodeState::letting_all_lead(NodeState::of_all(image, fitness));
-        let ranking = Ranking::new(image, nodes, &fitness.space);
-        Placer::with_ranking(image, fitness, ranking)
+    pub fn new(image: &'a Image, conditions: &'a BrokerConditions) -> Self {
+        let nodes = NodeState::letting_all_lead(NodeState::of_all(image, conditions));
+        let ranking = Ranking::new(image, nodes, &conditions.space);
+        Placer::with_ranking(image, conditions, ranking)
     }
 
-    fn with_ranking(image: &'a Image, fitness: &'a Fitness, ranking: Ranking<'a>) -> Self {
-        let fit = image.brokers.keys().filter(|id| image.takes_replicas(**id) && !fitness.unfit.contains(id));
+    fn with_ranking(image: &'a Image, conditions: &'a BrokerConditions, ranking: Ranking<'a>) -> Self {
+        let fit = image
+            .brokers
+            .keys()
+            .filter(|id| image.takes_replicas(**id) && !conditions.ineligible.contains(id));
         let candidates = fit.filter_map(|id| ranking.index(*id)).collect();
         Placer {
             image,
-            fitness,
+            conditions,
             ranking,
             candidates,
-            space: fitness.space.clone(),
+            space: conditions.space.clone(),
             has_lacked_room: false,
             is_for_person: false,
         }
@@ -318,7 +322,7 @@ impl<'a> Placer<'a> {
         let nodes = self.ranking.nodes();
         let mut free = self.candidates.clone();
         free.retain(|index| {
-            !others.contains(index) && !self.fitness.failed.contains(&(tp, nodes[*index].state.id))
+            !others.contains(index) && !self.conditions.failed.contains(&(tp, nodes[*index].state.id))
         });
         let able = free.len();
         free.retain(|index| self.space.fits(tp, nodes[*index].state.id));
@@ -349,7 +353,7 @@ impl<'a> Placer<'a> {
     pub(super) fn lacks_room(&mut self, tp: TopicPartition, holders: &[BrokerId]) -> bool {
         let mut takers =
             self.image.brokers.keys().filter(|id| self.image.takes_replicas(**id) && !holders.contains(id));
-        let is_any_full = takers.any(|id| self.fitness.full.contains(id) || !self.space.fits(tp, *id));
+        let is_any_full = takers.any(|id| self.conditions.full.contains(id) || !self.space.fits(tp, *id));
         is_any_full && self.choose_broker(tp, holders, holders.len() + 1, false).is_none()
     }
 
@@ -415,7 +419,7 @@ impl<'a> Placer<'a> {
     }
 
     fn is_leaving(&self, id: BrokerId) -> bool {
-        self.is_draining(id) || self.fitness.lost.contains(&id)
+        self.is_draining(id) || self.conditions.lost.contains(&id)
     }
 
     /// Whether a replica has not been in sync yet, or has not even been added.
@@ -425,11 +429,11 @@ impl<'a> Placer<'a> {
 
     /// Whether another broker should take this replica over.
     fn must_go(&self, tp: TopicPartition, partition: &Partition, id: BrokerId) -> bool {
-        let fitness = self.fitness;
-        let has_failed = fitness.lost.contains(&id) || fitness.stalled.contains(&(tp, id));
+        let conditions = self.conditions;
+        let has_failed = conditions.lost.contains(&id) || conditions.stalled.contains(&(tp, id));
         // A replica that has copied nothing worth keeping is given up earlier than others.
         let is_held_up =
-            fitness.full.contains(&id) || fitness.silent.contains(&id) && !self.image.is_ordered(tp);
+            conditions.full.contains(&id) || conditions.silent.contains(&id) && !self.image.is_ordered(tp);
         let is_given_up = is_held_up && self.is_new(tp, partition, id);
         self.is_draining(id) || self.restores(partition) && (has_failed || is_given_up)
     }
@@ -440,12 +444,12 @@ impl<'a> Placer<'a> {
         let mut fallbacks = held.to_vec();
         fallbacks.extend(partition.replicas.iter().filter(|id| !held.contains(id)));
         fallbacks.retain(|id| {
-            let cannot_end = self.is_leaving(*id) || self.fitness.full.contains(id);
+            let cannot_end = self.is_leaving(*id) || self.conditions.full.contains(id);
             !(cannot_end && self.is_new(tp, partition, *id))
         });
         fallbacks.sort_by_key(|id| {
-            let works = partition.isr.contains(id) && !self.fitness.refusing.contains(id);
-            let has_stalled = self.fitness.stalled.contains(&(tp, *id));
+            let works = partition.isr.contains(id) && !self.conditions.refusing.contains(id);
+            let has_stalled = self.conditions.stalled.contains(&(tp, *id));
             (self.is_leaving(*id) || has_stalled, !works, self.is_draining(*id))
         });
         fallbacks
@@ -465,7 +469,7 @@ impl<'a> Placer<'a> {
         let may_pass_lost = self.is_for_person || !partition.isr.contains(&leaving);
         // A broker that is away may come back and take the replica, so there is no reason to give up a copy.
         let all_taken = self.image.brokers.values().all(|broker| {
-            let is_lost = may_pass_lost && broker.fenced && self.fitness.lost.contains(&broker.id);
+            let is_lost = may_pass_lost && broker.fenced && self.conditions.lost.contains(&broker.id);
             let is_barred = broker.draining || self.image.cordoned.contains(&broker.id);
             is_lost || is_barred || target.contains(&broker.id)
         });
@@ -514,10 +518,10 @@ fn in_order_of(before: &[BrokerId], members: &[BrokerId]) -> Vec<BrokerId> {
 /// Returns the replicas that partitions should get, as the controller would plan them now.
 pub fn plan(
     image: &Image,
-    fitness: &Fitness,
+    conditions: &BrokerConditions,
     partitions: impl IntoIterator<Item = TopicPartition>,
 ) -> Vec<(TopicPartition, Vec<BrokerId>)> {
-    let mut placer = Placer::new(image, fitness);
+    let mut placer = Placer::new(image, conditions);
     let mut planned = vec![];
     for tp in partitions {
         let Some(partition) = image.partition(tp) else { continue };
@@ -539,8 +543,8 @@ pub struct DrainPlan {
 
 /// Plans the moves off broker `id`. The controller would make the same, except those that shorten a list only because the
 /// other brokers are lost: see [`removal_commands`].
-pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
-    let mut placer = Placer { is_for_person: true, ..Placer::new(image, fitness) };
+pub fn plan_drain(image: &Image, conditions: &BrokerConditions, id: BrokerId) -> DrainPlan {
+    let mut placer = Placer { is_for_person: true, ..Placer::new(image, conditions) };
     let mut plan = DrainPlan::default();
     for (&tp, partition) in image.partitions.iter() {
         let held = target_replicas(partition);
@@ -565,7 +569,7 @@ pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
 /// Returns the commands by which the removal of a draining broker gives up the replicas that no other one can take.
 pub fn removal_commands(image: &Image, id: BrokerId) -> Vec<Command> {
     let mut commands = Vec::new();
-    for (tp, target) in plan_drain(image, &Fitness::of(image), id).moves {
+    for (tp, target) in plan_drain(image, &BrokerConditions::of(image), id).moves {
         let is_shorter =
             image.partition(tp).is_some_and(|partition| target.len() < target_replicas(partition).len());
         if is_shorter && loses_replicas(image, tp, &target) {

@@ -21,7 +21,7 @@
 //! with the old controller does not cost a session timeout. A probe without a response proves less, and does
 //! not count during that time. Only a broker that has stopped responding to pings gets less time.
 
-use super::{Controller, ControllerConfig, Effect, Proposals, Subject};
+use super::{Controller, ControllerConfig, Effect, ProposalKey, Proposals};
 use crate::disk::DiskHealth;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -238,7 +238,7 @@ impl Sessions {
             && beat.wants_unfenced
             && !beat.shutting_down
             && has_caught_up
-            && proposals.is_due(Subject::Unfence(beat.id), now_ms)
+            && proposals.is_due(ProposalKey::Unfence(beat.id), now_ms)
         {
             let command = Command::UnfenceBroker { id: beat.id, epoch: beat.epoch };
             effects.push(Effect::Propose(command));
@@ -436,7 +436,7 @@ impl Controller {
 
 /// Proposes to fence a broker, unless it is fenced or that was proposed a moment ago.
 fn fence(broker: &Broker, proposals: &mut Proposals, now_ms: u64) -> Vec<Effect> {
-    if broker.fenced || !proposals.is_due(Subject::Fence(broker.id), now_ms) {
+    if broker.fenced || !proposals.is_due(ProposalKey::Fence(broker.id), now_ms) {
         return vec![];
     }
     vec![Effect::Propose(Command::FenceBroker { id: broker.id, epoch: broker.epoch })]

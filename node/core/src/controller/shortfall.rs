@@ -3,7 +3,7 @@
 //! A shortfall that the controller is about to mend is not listed, and neither is one for which nodes or disks are missing.
 
 use super::ranking::{NodeIndex, NodeState, Ranking, target_replicas};
-use super::restoration::Fitness;
+use super::restoration::BrokerConditions;
 use super::voters;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
@@ -118,7 +118,7 @@ struct ShortfallSearch<'a> {
 
 impl<'a> ShortfallSearch<'a> {
     fn new(image: &'a Image, balancing: Balancing, suspended: &BTreeSet<BrokerId>) -> Self {
-        let ranking = Ranking::without_loads(image, NodeState::of_all(image, &Fitness::of(image)));
+        let ranking = Ranking::without_loads(image, NodeState::of_all(image, &BrokerConditions::of(image)));
         let mut awaited = BTreeMap::new();
         let mut barred = Vec::new();
         let mut targets = BTreeMap::<_, Vec<NodeIndex>>::new();

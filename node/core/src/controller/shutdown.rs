@@ -9,7 +9,7 @@
 //! A replica is *unready* while it still reads idempotency keys, and so refuses records, or copies damaged records
 //! again, and so lets readers wait, or cannot open its log. It leads only if no other replica can, even one with a poor disk.
 
-use super::{Controller, Effect, Subject, propose_all};
+use super::{Controller, Effect, ProposalKey, propose_all};
 use crate::disk::DiskHealth;
 use strandline_metadata::configs::DEDUP_KEY;
 use strandline_metadata::{Command, Election, Image};
@@ -28,7 +28,7 @@ impl Controller {
         let broker = image.broker(id).filter(|broker| !broker.fenced);
         if let Some(broker) = broker
             && !can_move
-            && self.proposals.is_due(Subject::Fence(id), now_ms)
+            && self.proposals.is_due(ProposalKey::Fence(id), now_ms)
         {
             effects.push(Effect::Propose(Command::FenceBroker { id, epoch: broker.epoch }));
         }
@@ -36,7 +36,7 @@ impl Controller {
 
     /// Moves leadership away from slow brokers, without the pauses of balancing.
     pub(super) fn leave_slow_brokers(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
-        for id in image.slow.keys().copied().filter(|id| image.is_relieved(*id)) {
+        for id in image.slow.keys().copied().filter(|id| image.is_slow_or_demoted(*id)) {
             self.move_leadership(id, None, image, now_ms, effects);
         }
     }
@@ -49,7 +49,7 @@ impl Controller {
         tp: TopicPartition,
         image: &Image,
     ) -> bool {
-        image.is_relieved(leader)
+        image.is_slow_or_demoted(leader)
             && self.accepts_records(leader, tp, image)
             && !self.accepts_records(to, tp, image)
     }
@@ -98,7 +98,7 @@ impl Controller {
                 let in_sync = partition.replicas.iter().copied().filter(|to| partition.isr.contains(to));
                 let able = in_sync.filter(|to| !self.is_unready(*to, tp, image) && self.may_lead(*to, image));
                 let Some(to) = able.min_by_key(|to| self.sessions.disk(*to)) else { continue };
-                if self.proposals.is_due(Subject::Leader(tp), now_ms) {
+                if self.proposals.is_due(ProposalKey::Leader(tp), now_ms) {
                     commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
                 }
             }
@@ -128,7 +128,7 @@ impl Controller {
             if commands.len() == self.config.hand_over_batch {
                 break;
             }
-            if self.proposals.is_due(Subject::Leader(tp), now_ms) {
+            if self.proposals.is_due(ProposalKey::Leader(tp), now_ms) {
                 commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
             }
         }

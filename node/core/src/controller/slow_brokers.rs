@@ -16,7 +16,7 @@
 //! Measuring only the waits for acknowledgements would name no cause, and would miss a slow leader of the only busy
 //! partition.
 
-use super::{Controller, Effect, Subject};
+use super::{Controller, Effect, ProposalKey};
 use crate::delays::{Delay, DelayReport};
 use std::collections::BTreeMap;
 use strandline_metadata::slow::{SlowCause, SlowChange, SlowState, Slowness};
@@ -153,7 +153,7 @@ impl Controller {
             changes.extend(overload.or_else(|| self.next_relief(image, usual_ms)));
         }
         for (id, change) in changes {
-            if self.proposals.is_due(Subject::Slow(id), now_ms) {
+            if self.proposals.is_due(ProposalKey::Slow(id), now_ms) {
                 effects.push(Effect::Propose(Command::SetSlow { id, change, seen: image.index }));
             }
         }
@@ -170,7 +170,7 @@ impl Controller {
             if may_mark && let Some(slowness) = self.slowness(id, limit_ms) {
                 reliefs.push((slowness.delay_ms, id, SlowChange::Mark(slowness)));
             } else if image.metadata_version >= OVERLOAD_SINCE
-                && !image.is_relieved(id)
+                && !image.is_slow_or_demoted(id)
                 && let Some(slowness) = self.slow_disk(id, limit_ms)
             {
                 reliefs.push((slowness.delay_ms, id, SlowChange::Demote(slowness)));
@@ -186,10 +186,10 @@ impl Controller {
             return None;
         }
         for id in self.slow.changed(FOLLOW_MS, now_ms).filter(|id| self.slow.has_report(*id)) {
-            let Some(before) = image.relief(id) else { continue };
+            let Some(before) = image.slowness_or_demotion(id) else { continue };
             let limit_ms = self.slow.worst(id).lasting_ms.saturating_mul(MARK_FACTOR);
             let others =
-                self.unmarked().filter(|it| !image.is_relieved(*it) && image.overload(*it).is_none());
+                self.unmarked().filter(|it| !image.is_slow_or_demoted(*it) && image.overload(*it).is_none());
             let troubles = others.filter_map(|other| self.trouble(other, limit_ms));
             if let Some(moved_ms) = troubles.map(|it| it.delay_ms).max() {
                 let delay_ms = before.delay_ms.max(moved_ms);

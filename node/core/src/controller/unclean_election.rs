@@ -15,7 +15,7 @@
 //! given. A log without a leader does not change, and a broker that stops uncleanly registers anew.
 
 use super::log_comparison::{Comparison, Winner};
-use super::{Controller, Effect, Subject, propose_all};
+use super::{Controller, Effect, ProposalKey, propose_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::configs::{FlushMode, UNCLEAN_LEADER_ELECTION_ENABLE};
@@ -157,7 +157,7 @@ impl Controller {
     /// Handles a broker's report about the ends of its logs.
     pub fn log_ends(&mut self, id: BrokerId, reports: Vec<(TopicPartition, LogEndReport)>) {
         // A broker that has just started leaves out the partitions that it has not opened yet.
-        self.proposals.at.remove(&Subject::LogEnds(id));
+        self.proposals.at.remove(&ProposalKey::LogEnds(id));
         for (tp, report) in reports {
             if self.index.leaderless.contains_key(&tp) {
                 self.reports.entry(tp).or_default().insert(id, report);
@@ -178,7 +178,7 @@ impl Controller {
             let Some(partition) = image.partition(tp) else { continue };
             match self.election(image, tp, partition, now_ms.saturating_sub(since_ms), now_ms) {
                 Step::Elect(command) => {
-                    if self.proposals.is_due(Subject::Election(tp, partition.partition_epoch), now_ms) {
+                    if self.proposals.is_due(ProposalKey::Election(tp, partition.partition_epoch), now_ms) {
                         commands.push(*command);
                     }
                 }
@@ -193,7 +193,7 @@ impl Controller {
         propose_all(commands, effects);
         for (id, mut partitions) in requests {
             let Some(broker) = image.broker(id) else { continue };
-            if self.proposals.is_due(Subject::LogEnds(id), now_ms) {
+            if self.proposals.is_due(ProposalKey::LogEnds(id), now_ms) {
                 partitions.truncate(ASKED_AT_ONCE);
                 effects.push(Effect::AskLogEnds { id, endpoint: broker.endpoints.peer.clone(), partitions });
             }

@@ -202,7 +202,9 @@ impl Voters {
                 Suitability::Leaving
             } else if lost.contains(&id) {
                 Suitability::Lost
-            } else if is_voter || is_reached && !image.is_relieved(id) && !sessions.is_shutting_down(id) {
+            } else if is_voter
+                || is_reached && !image.is_slow_or_demoted(id) && !sessions.is_shutting_down(id)
+            {
                 Suitability::Fit
             } else {
                 Suitability::Doubtful

@@ -4,7 +4,7 @@
 //! * [`consumer`]: the consumer protocol (KIP-848), in which the coordinator assigns them.
 //!
 //! The state of a group lives at the broker that [`coordinator_for`] returns. Events go in (requests, the
-//! agreed image, time), and [`Effect`]s come out (answers, commands to propose). There is no clock: each
+//! agreed image, time), and [`Effect`]s come out (responses, commands to propose). There is no clock: each
 //! event carries its time as [`Now`].
 
 pub mod classic;
@@ -29,7 +29,7 @@ pub enum Effect<A> {
     },
 }
 
-/// Identifies the request that a response belongs to. The caller chooses it; it is unique among unanswered
+/// Identifies the request that a response belongs to. The caller chooses it; it is unique among pending
 /// requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyId(pub u64);

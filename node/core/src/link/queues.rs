@@ -1,27 +1,27 @@
 //! Decides on which side of a link the progress and the settings of a share group count.
 //!
 //! Workers with receipts are no members, so no event moves a share group from one side to the other. Each
-//! partition is judged by its progress alone: a copy follows the other side, and progress that workers have
-//! made here gives way only to progress that is further, or to a reset in a mirror's primary. Either way
-//! records may come again, but none is skipped.
+//! partition is judged by its progress alone: a copy follows the other side, and progress that workers have made
+//! locally gives way only to progress that is further, or to a reset in a mirror's primary. Either way records may come
+//! again, but none is skipped.
 //!
-//! | Progress here | Action of the link |
+//! | Local progress | Action of the link |
 //! |---|---|
-//! | none, or a copy | copies it, capped at the high watermark here; resets too, and deletions until the topic opens |
+//! | none, or a copy | copies it, capped at the local high watermark; resets too, and deletions until the topic opens |
 //! | in a mirror, with another time of creation or reset than the primary's | copies it with that time, or reports the members that keep it out |
-//! | made here, and behind the progress there | copies it while the topic is a copy; in an open topic it may be a reset, and stays |
-//! | made here, with a higher start offset | raises the start offset in Kafka; a mirror sends nothing |
-//! | begun here above the start offset there | reports it: neither side has finished the records in between |
+//! | made locally, and behind the remote progress | copies it while the topic is a copy; in an open topic it may be a reset, and stays |
+//! | made locally, with a higher start offset | raises the start offset in Kafka; a mirror sends nothing |
+//! | begun locally above the remote start offset | reports it: neither side has finished the records in between |
 //!
-//! Nothing is copied to a topic to which a member here subscribes. A primary's progress waits for records as offsets
+//! Nothing is copied to a topic to which a local member subscribes. A primary's progress waits for records as offsets
 //! do. The first member, and a worker in a partition without progress, fetch the group first. They are refused while
-//! the group is known to have progress there that has not been copied.
+//! the group is known to have remote progress that has not been copied.
 //!
-//! Settings come from a mirror's primary. They come from Kafka until the group runs here; then the keys that are set
-//! here are copied to Kafka, if it supports them. `cutover` and every comparison first make the pending changes, so a
-//! switch takes the last acknowledgements along.
+//! Settings come from a mirror's primary. They come from Kafka until the group runs on this cluster; then the keys that
+//! are set locally are copied to Kafka, if it supports them. `cutover` and every comparison first make the pending
+//! changes, so a switch takes the last acknowledgements along.
 
-use super::catalog::settings::SettingsThere;
+use super::catalog::settings::RemoteSettings;
 use super::groups::common_end;
 use strandline_metadata::Image;
 use strandline_metadata::links::{LinkKind, LinkState};
@@ -31,57 +31,61 @@ use strandline_record::{Offset, TopicPartition};
 /// The step that one group needs in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Store this progress here.
+    /// Store this progress locally.
     Copy(ShareCopy),
-    /// The primary's progress has begun anew, and members here keep it out.
+    /// The primary's progress has begun anew, and local members keep it out.
     AwaitMembers,
-    /// Remove the copied progress here.
+    /// Remove the local copy of the progress.
     Remove,
     /// Raise the start offset in Kafka.
-    Send { start: Offset, there: Option<Offset> },
-    /// The group began here at `first`, so neither side has finished the records from `there` up to it.
+    Send { start: Offset, remote: Option<Offset> },
+    /// The group began locally at `first`, so neither side has finished the records from `remote` up to it.
     /// Only an operator knows whether that was intended.
-    Report { first: Offset, there: Offset },
+    Report { first: Offset, remote: Offset },
 }
 
-/// Compares a group's progress with that `there`, which was read after `image`. Kafka's is a start offset.
-pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&ShareCopy>) -> Option<Step> {
+/// Compares a group's progress with the `remote` one, which was read after `image`. Kafka's is a start offset.
+pub fn step(image: &Image, group: &str, tp: TopicPartition, remote: Option<&ShareCopy>) -> Option<Step> {
     let (link, topic) = image.links.of_topic(tp.topic)?;
     let end = common_end(image, tp);
-    let there = there.map(|there| there.clone().cut(end));
-    let Some(progress) = image.share_progress(group, tp) else { return there.map(Step::Copy) };
-    let here = progress.position();
+    let remote = remote.map(|remote| remote.clone().cut(end));
+    let Some(progress) = image.share_progress(group, tp) else { return remote.map(Step::Copy) };
+    let local = progress.position();
     let is_mirror = link.kind == LinkKind::Strandline;
-    let start = here.start_offset().min(end);
-    let first = here.cursor.first.min(end);
+    let start = local.start_offset().min(end);
+    let first = local.cursor.first.min(end);
     let sends = !is_mirror && link.way_back && topic.way_back && !progress.is_copied;
-    // Members here hold locks on the progress that they have found.
+    // Local members hold locks on the progress that they have found.
     let name = &image.topics.get(&tp.topic)?.name;
     let is_free = image.share_group(group).is_none_or(|group| !group.subscribes_to(name));
-    let Some(there) = there else {
-        // Clearing out the old cluster after a cutover changes nothing here.
+    let Some(remote) = remote else {
+        // Clearing out the old cluster after a cutover changes nothing locally.
         let removes = progress.is_copied && is_free && topic.state.pulls();
-        return if removes { Some(Step::Remove) } else { sends.then_some(Step::Send { start, there: None }) };
+        return if removes {
+            Some(Step::Remove)
+        } else {
+            sends.then_some(Step::Send { start, remote: None })
+        };
     };
-    if there.is_unrelated_to(progress) {
-        return Some(if is_free { Step::Copy(there) } else { Step::AwaitMembers });
+    if remote.is_unrelated_to(progress) {
+        return Some(if is_free { Step::Copy(remote) } else { Step::AwaitMembers });
     }
     if progress.is_copied {
-        return (is_free && there.position != here).then_some(Step::Copy(there));
+        return (is_free && remote.position != local).then_some(Step::Copy(remote));
     }
     // Progress from before a switch or the way back becomes a copy, so that it follows resets too.
-    let start_there = there.position.start_offset();
+    let remote_start = remote.position.start_offset();
     let is_former = topic.state == LinkState::Copying && progress.changed <= topic.changed;
     let adopts =
-        if is_mirror { is_former || there.position == here } else { is_former && start_there == start };
-    // In an open topic, a lower progress here may be a reset, which must last.
-    if is_free && topic.state.pulls() && (adopts || is_further(&there.position, &here)) {
-        return Some(Step::Copy(there));
+        if is_mirror { is_former || remote.position == local } else { is_former && remote_start == start };
+    // In an open topic, a lower local progress may be a reset, which must last.
+    if is_free && topic.state.pulls() && (adopts || is_further(&remote.position, &local)) {
+        return Some(Step::Copy(remote));
     }
-    if start_there < first {
-        return Some(Step::Report { first, there: start_there });
+    if remote_start < first {
+        return Some(Step::Report { first, remote: remote_start });
     }
-    (sends && start > start_there).then_some(Step::Send { start, there: Some(start_there) })
+    (sends && start > remote_start).then_some(Step::Send { start, remote: Some(remote_start) })
 }
 
 fn is_further(one: &SharePosition, other: &SharePosition) -> bool {
@@ -95,11 +99,11 @@ fn is_further(one: &SharePosition, other: &SharePosition) -> bool {
 
 /// Returns the settings that make a group behave as in Kafka, whose brokers may have other defaults. Keys
 /// that Kafka lacks keep their values.
-pub fn settings_from_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupConfigs {
-    let mut wanted = here.clone();
+pub fn settings_from_kafka(local: &GroupConfigs, remote: &RemoteSettings) -> GroupConfigs {
+    let mut wanted = local.clone();
     for key in GROUP_CONFIGS.iter().filter(|key| key.is_kafka) {
-        let Some(value) = there.get(key.name) else { continue };
-        if there.own.contains(key.name) || value != key.default {
+        let Some(value) = remote.get(key.name) else { continue };
+        if remote.own.contains(key.name) || value != key.default {
             wanted.insert(key.name.into(), value.into());
         } else {
             wanted.remove(key.name);
@@ -108,9 +112,9 @@ pub fn settings_from_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupC
     wanted
 }
 
-/// Returns the keys that are set here, and that Kafka has with another value.
-pub fn settings_for_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupConfigs {
-    let set = GROUP_CONFIGS.iter().filter(|key| key.is_kafka).filter_map(|key| here.get_key_value(key.name));
-    let differing = set.filter(|(key, value)| there.get(key).is_some_and(|there| *there != ***value));
+/// Returns the keys that are set locally, and that Kafka has with another value.
+pub fn settings_for_kafka(local: &GroupConfigs, remote: &RemoteSettings) -> GroupConfigs {
+    let set = GROUP_CONFIGS.iter().filter(|key| key.is_kafka).filter_map(|key| local.get_key_value(key.name));
+    let differing = set.filter(|(key, value)| remote.get(key).is_some_and(|remote| *remote != ***value));
     differing.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

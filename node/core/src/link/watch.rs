@@ -1,6 +1,6 @@
 //! The open side's view of its mirror's copy of one partition, during one leadership.
 //!
-//! The end of the copy counts only while its last record is known to equal the one here. Otherwise a cluster that was
+//! The end of the copy counts only while its last record is known to equal the local one. Otherwise a cluster that was
 //! promoted, or not yet cut after a rejoin, would pass for a copy.
 
 use super::pull::Lag;
@@ -14,23 +14,23 @@ const DIVERGED_AFTER_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub struct CopyWatch {
     lag: Lag,
-    /// The high watermark there, unless the last question has failed or it is beyond the log here.
+    /// The remote high watermark, unless the last request has failed or it is beyond the local log.
     listed: Option<Offset>,
     /// The end and the time of the last comparison.
     compared: Option<(Offset, u64)>,
     is_joined: bool,
     safe_end: Option<Offset>,
     differs_since_ms: Option<u64>,
-    hindrance: Option<String>,
+    failure: Option<String>,
 }
 
 impl CopyWatch {
-    /// Takes the high watermark here.
-    pub fn acknowledged_here(&mut self, high_watermark: Offset, now_ms: u64) {
-        self.lag.sighted(high_watermark, now_ms);
+    /// Records the local high watermark.
+    pub fn acknowledged_locally(&mut self, high_watermark: Offset, now_ms: u64) {
+        self.lag.sample(high_watermark, now_ms);
     }
 
-    /// Takes the high watermark there, and the log end here after that was received.
+    /// Records the remote high watermark, and the local log end after that was received.
     pub fn listed(&mut self, end: Offset, log_end: Offset, now_ms: u64) {
         if end > log_end {
             self.listed = None;
@@ -41,9 +41,9 @@ impl CopyWatch {
         self.advance();
     }
 
-    /// Records that the other side could not be asked. It may be another history that answers next.
+    /// Records that the other side could not be asked. The next response may come from another history.
     pub fn failed(&mut self, why: String) {
-        (self.listed, self.is_joined, self.hindrance) = (None, false, Some(why));
+        (self.listed, self.is_joined, self.failure) = (None, false, Some(why));
     }
 
     /// The end of the copy, if its last record should be compared now.
@@ -53,20 +53,20 @@ impl CopyWatch {
         self.listed.filter(|end| !(self.is_joined && is_fresh(*end)))
     }
 
-    /// Takes the result of that comparison.
+    /// Records the result of that comparison.
     pub fn compared(&mut self, differs: bool, now_ms: u64) {
         self.compared = self.listed.map(|end| (end, now_ms));
         if differs {
             return self.differs(now_ms);
         }
-        (self.is_joined, self.differs_since_ms, self.hindrance) = (true, None, None);
+        (self.is_joined, self.differs_since_ms, self.failure) = (true, None, None);
         self.advance();
     }
 
     fn differs(&mut self, now_ms: u64) {
         self.is_joined = false;
         self.differs_since_ms.get_or_insert(now_ms);
-        self.hindrance = Some("the other cluster has other records".to_owned());
+        self.failure = Some("the other cluster has other records".to_owned());
     }
 
     fn advance(&mut self) {
@@ -93,14 +93,14 @@ impl CopyWatch {
         self.safe_end
     }
 
-    /// The time before which everything that was acknowledged here is acknowledged there too.
+    /// The time before which everything that was acknowledged locally is acknowledged remotely too.
     pub fn complete_at_ms(&self) -> Option<u64> {
         self.lag.complete_at_ms()
     }
 
     /// The reason why the copy is not followed now.
-    pub fn hindrance(&self) -> Option<&str> {
-        self.hindrance.as_deref()
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
     }
 
     /// Whether the other side keeps records that this one has not.
@@ -113,10 +113,10 @@ impl CopyWatch {
 mod tests {
     use super::*;
 
-    /// One round in which the log here ends at `here` and the copy at `there`.
-    fn round(watch: &mut CopyWatch, (here, there): (i64, i64), differs: bool, now_ms: u64) {
-        watch.acknowledged_here(Offset(here), now_ms);
-        watch.listed(Offset(there), Offset(here), now_ms);
+    /// One round in which the log ends at `local` and the copy at `remote`.
+    fn round(watch: &mut CopyWatch, (local, remote): (i64, i64), differs: bool, now_ms: u64) {
+        watch.acknowledged_locally(Offset(local), now_ms);
+        watch.listed(Offset(remote), Offset(local), now_ms);
         if watch.to_compare(now_ms).is_some() {
             watch.compared(differs, now_ms);
         }
@@ -143,12 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn other_records_there_never_count_as_a_copy() {
-        for there in [18, 25] {
+    fn other_remote_records_never_count_as_a_copy() {
+        for remote in [18, 25] {
             let mut watch = CopyWatch::default();
             round(&mut watch, (10, 10), false, 1000);
             watch.failed("unreachable".to_owned());
-            round(&mut watch, (20, there), true, 2000);
+            round(&mut watch, (20, remote), true, 2000);
             assert!(!watch.is_joined() && !watch.has_diverged(2000) && watch.has_diverged(12_000));
             assert_eq!((watch.safe_end(), watch.complete_at_ms()), (Some(Offset(10)), Some(1000)));
             round(&mut watch, (20, 20), false, 13_000);

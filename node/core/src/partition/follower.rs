@@ -1,7 +1,7 @@
 //! A follower in one leader epoch of a partition. Each epoch, and so each leader, gets a new value.
 //!
 //! ```text
-//!            request()                      answer()
+//!            request()                  handle_response()
 //!   ready ────────────────▶ waiting ─────────────────────▶ ready   (refused: retry; offsets only: keeps waiting)
 //!     ▲                                       │ Append / Truncate / Reset
 //!     └──────── appended() / truncated() ── busy
@@ -18,7 +18,7 @@
 //!   history; a member of the ISR or the ELR does not restart;
 //! * an acknowledgement covers only what is flushed.
 //!
-//! A request is answered once: with data, with the point where the logs diverge, or with a refusal. Before
+//! A request gets one final response: with data, with the point where the logs diverge, or with a refusal. Before
 //! that, the leader may send any number of responses that carry only offsets (high watermark, log start); the
 //! request stays outstanding, so a request for which there is no data simply waits at the leader. One request
 //! at a time costs a round trip per response and keeps every response exactly as the model has it. Appending
@@ -146,7 +146,7 @@ pub struct FollowerRequest {
 /// The leader's response to a [`FollowerRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchResponse {
-    /// Number of the request that this answers.
+    /// Number of the request that this responds to.
     pub number: u64,
     pub leader_epoch: LeaderEpoch,
     pub outcome: FetchOutcome,
@@ -270,7 +270,7 @@ impl Follower {
         }
     }
 
-    /// The offset from which [`Follower::answer`] would remove records because the logs diverge.
+    /// The offset from which [`Follower::handle_response`] would remove records because the logs diverge.
     pub fn diverges_at(
         &self,
         response: &FetchResponse,
@@ -285,7 +285,7 @@ impl Follower {
     /// Decides what to do with a response. `log_start` is the log's own log start, which retention raises
     /// without an event here. `own_end` returns where the log's largest epoch at or below the given one ends,
     /// or the current log start if there is no such epoch.
-    pub fn answer(
+    pub fn handle_response(
         &mut self,
         response: &FetchResponse,
         log_start: Offset,

@@ -16,11 +16,11 @@ pub(super) struct Isr {
     committed: BTreeSet<BrokerId>,
     /// Partition epoch of the committed set.
     epoch: PartitionEpoch,
-    pending: Option<Pending>,
+    pending: Option<PendingChange>,
 }
 
 #[derive(Clone, Debug)]
-struct Pending {
+struct PendingChange {
     /// Replicas that any of the pending proposals would add.
     additions: BTreeSet<BrokerId>,
     /// Time of the last proposal.
@@ -74,7 +74,8 @@ impl Isr {
     /// Records that `wanted` is being proposed under the current partition epoch.
     pub fn proposed(&mut self, wanted: &BTreeSet<BrokerId>, now_ms: u64) {
         let added = wanted.difference(&self.committed).copied();
-        let pending = self.pending.get_or_insert(Pending { additions: BTreeSet::new(), sent_ms: now_ms });
+        let pending =
+            self.pending.get_or_insert(PendingChange { additions: BTreeSet::new(), sent_ms: now_ms });
         pending.additions.extend(added);
         pending.sent_ms = now_ms;
     }

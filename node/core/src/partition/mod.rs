@@ -19,7 +19,7 @@
 //! On each replica: log start ≤ high watermark ≤ log end, and flushed end ≤ log end. All four are exclusive
 //! ends (positions of the next record). The leader's high watermark never passes the smallest flushed end in
 //! its *maximal* ISR, and never decreases within an epoch. Only truncation (decided by epoch and end offset,
-//! never by a high watermark), damage or a rewind ([`Rewinding`]) lowers a log end.
+//! never by a high watermark), damage or a rewind ([`PendingRewind`]) lowers a log end.
 //!
 //! # Logs that begin again
 //!
@@ -73,7 +73,7 @@ pub use leader::{
 };
 pub use progress::ReplicaState;
 pub use replica::{DamageChange, LogState, Replica, RoleChange};
-pub use rewind::{Rewinding, RewoundTopic};
+pub use rewind::{PendingRewind, RewoundTopic};
 pub use role::{IdleReason, Role};
 
 /// Looks up a leader epoch in a log's epoch cache. The result is the largest epoch at or below the given one,

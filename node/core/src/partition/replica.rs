@@ -50,9 +50,9 @@ pub enum RoleChange {
     Take(Role),
     /// Mark the log as damaged from this offset on, then ask again.
     MarkDamaged { from: Offset },
-    /// End the current role and truncate the log at the damage. If that succeeds, call [`Replica::repaired`]
+    /// End the current role and truncate the log at the damage. If that succeeds, call [`Replica::lost_end_truncated`]
     /// and ask again.
-    Repair { follows: bool },
+    TruncateLostEnd { follows: bool },
 }
 
 /// Result of [`Replica::note_damage`].
@@ -118,7 +118,7 @@ impl Replica {
             Role::Leader { epoch } | Role::Follower { epoch, .. } => epoch,
         };
         if self.damage.is_some() {
-            return RoleChange::Repair { follows: matches!(role, Role::Follower { .. }) };
+            return RoleChange::TruncateLostEnd { follows: matches!(role, Role::Follower { .. }) };
         }
         // Records of a later epoch are impossible without bit rot: their writer had an image with that epoch, and
         // the image here is newer, because it contains this process's registration. The epoch in a batch header
@@ -257,7 +257,7 @@ impl Replica {
     }
 
     /// The log has been truncated to these offsets, and has no damage left.
-    pub fn repaired(&mut self, log_start: Offset, log_end: Offset) {
+    pub fn lost_end_truncated(&mut self, log_start: Offset, log_end: Offset) {
         self.damage = None;
         self.truncated(log_start, log_end);
     }

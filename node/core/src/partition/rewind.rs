@@ -33,7 +33,7 @@ const TRANSACTION_CUTS_MAX: u32 = 4;
 
 /// One replica's work for a [`Rewind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rewinding {
+pub struct PendingRewind {
     rewind: Rewind,
     topic: RewoundTopic,
     transaction_cuts: u32,
@@ -48,7 +48,7 @@ pub struct RewoundTopic {
     pub is_compacted: bool,
 }
 
-impl Rewinding {
+impl PendingRewind {
     /// Returns the work that is due before this log leads in `epoch`. `None`: the log may lead as it is.
     pub fn due(
         rewind: Rewind,
@@ -63,7 +63,7 @@ impl Rewinding {
             None => epoch == rewind.leader_epoch,
         };
         let may_need_cut = log.end > rewind.offset || has_transactions && topic.pulls;
-        (may_be_uncut && may_need_cut).then_some(Rewinding { rewind, topic, transaction_cuts: 0 })
+        (may_be_uncut && may_need_cut).then_some(PendingRewind { rewind, topic, transaction_cuts: 0 })
     }
 
     /// The agreed cut. The records from its offset on must be kept elsewhere before the first step.
@@ -99,11 +99,11 @@ mod tests {
         end: i64,
         last: Option<i32>,
         transactions: bool,
-    ) -> Option<Rewinding> {
+    ) -> Option<PendingRewind> {
         let end = Offset(end);
         let last_epoch = last.map(LeaderEpoch);
         let log = LogState { start: Offset::ZERO, end, flushed: end, last_epoch };
-        Rewinding::due(REWIND, LeaderEpoch(epoch), topic, log, transactions)
+        PendingRewind::due(REWIND, LeaderEpoch(epoch), topic, log, transactions)
     }
 
     #[test]

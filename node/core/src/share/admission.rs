@@ -1,9 +1,9 @@
 //! The events that come from the log: the two cursors advance, and open records are read or found missing.
 //!
-//! The caller has one read under way at a time, so the cursors stay as they are between a question and its
-//! answer.
+//! The caller has one read under way at a time, so the cursors stay as they are between the start of a read and its
+//! result.
 
-use super::{Delayed, Now, RecordFacts, SharePartition, Stage};
+use super::{DelayedRecords, Now, RecordFacts, SharePartition, Stage};
 use std::ops::Range;
 use strandline_metadata::share::{Due, OpenState};
 use strandline_record::Offset;
@@ -45,7 +45,7 @@ impl SharePartition {
         if self.cursor.delayed_from.is_some_and(|from| from < start) {
             self.cursor.delayed_from = (start < self.cursor.next).then_some(start);
             // The next scan must not count the finished records as removed.
-            self.delayed = Delayed::new(&self.cursor);
+            self.delayed = DelayedRecords::new(&self.cursor);
         }
         self.request_save();
     }
@@ -150,7 +150,7 @@ impl SharePartition {
     /// Takes the result of that scan: the earliest records, and the number and the lowest offset of all.
     pub fn scanned(&mut self, earliest: Vec<Due>, count: u64, lowest: Option<Offset>) {
         self.counters.removed += self.delayed.count().saturating_sub(count);
-        self.delayed = Delayed::scanned(earliest, count);
+        self.delayed = DelayedRecords::scanned(earliest, count);
         self.wants_save |= std::mem::replace(&mut self.cursor.delayed_from, lowest) != lowest;
     }
 

@@ -16,7 +16,7 @@ use strandline_record::Offset;
 pub const UPCOMING_MAX: usize = 65_536;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Delayed {
+pub(super) struct DelayedRecords {
     /// The earliest of them, without gaps.
     upcoming: BTreeSet<Due>,
     /// The number of the others.
@@ -27,15 +27,15 @@ pub(super) struct Delayed {
     taken: usize,
 }
 
-impl Delayed {
+impl DelayedRecords {
     pub fn new(cursor: &ShareCursor) -> Self {
-        Delayed { is_outdated: cursor.delayed_from.is_some(), ..Delayed::default() }
+        DelayedRecords { is_outdated: cursor.delayed_from.is_some(), ..DelayedRecords::default() }
     }
 
     /// The result of a scan that found `count` records.
     pub fn scanned(earliest: Vec<Due>, count: u64) -> Self {
         let later = count.saturating_sub(earliest.len() as u64);
-        Delayed { upcoming: earliest.into_iter().collect(), later, ..Delayed::default() }
+        DelayedRecords { upcoming: earliest.into_iter().collect(), later, ..DelayedRecords::default() }
     }
 
     pub fn count(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! The events that come from workers: deliveries begin, and end by an acknowledgement or by time.
 
-use super::{Lease, Lock, Now, Outcome, Receipt, SharePartition, Stage, Stale};
+use super::{Lease, Lock, Now, Outcome, Receipt, SharePartition, Stage, StaleAcknowledgement};
 use std::ops::RangeInclusive;
 use strandline_record::Offset;
 
@@ -101,10 +101,10 @@ impl SharePartition {
         outcome: &Outcome,
         lock_ms: u64,
         now: Now,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleAcknowledgement> {
         let Receipt { offset, serial, deliveries, .. } = *receipt;
         let Some(entry) = self.entries.get(&offset).filter(|entry| entry.stage != Stage::Finished) else {
-            return if *outcome == Outcome::Accept { Ok(()) } else { Err(Stale::Finished) };
+            return if *outcome == Outcome::Accept { Ok(()) } else { Err(StaleAcknowledgement::Finished) };
         };
         let has_ended = entry.ended_serial == Some(serial);
         // Receipts come from clients, and must not skip deliveries.
@@ -116,9 +116,9 @@ impl SharePartition {
                 self.settle_lock(offset, outcome, now)
             }
             (_, Outcome::Release { .. } | Outcome::Return) if has_ended => return Ok(()),
-            (Stage::Locked(_), _) => return Err(Stale::HeldByOther),
+            (Stage::Locked(_), _) => return Err(StaleAcknowledgement::HeldByOther),
             (Stage::Dead(_), Outcome::Reject { .. }) => {}
-            (Stage::Dead(_), _) => return Err(Stale::Dead),
+            (Stage::Dead(_), _) => return Err(StaleAcknowledgement::Dead),
             (_, Outcome::Accept) => self.end_delivery(offset, deliveries, outcome, now),
             (_, Outcome::Renew)
                 if !is_overtaken && self.may_lock(offset) && self.order.allows(entry.key(), offset) =>
@@ -131,7 +131,7 @@ impl SharePartition {
                 self.end_delivery(offset, deliveries, outcome, now);
             }
             (_, Outcome::Return) => {}
-            _ => return Err(Stale::LockEnded),
+            _ => return Err(StaleAcknowledgement::LockEnded),
         }
         if *outcome != Outcome::Renew {
             self.entries.entry(offset).and_modify(|entry| entry.ended_serial = Some(serial));

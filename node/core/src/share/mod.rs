@@ -35,9 +35,9 @@
 //! the log start, which would run every job again.
 
 mod admission;
-mod after_jump;
+mod clock_jump;
 mod delayed;
-mod holders;
+mod lock_holders;
 mod locks;
 mod operator;
 mod status;
@@ -48,7 +48,7 @@ pub use operator::{JobAction, JobRefusal};
 pub use status::{Hold, HoldCause, JobState, JobStatus};
 pub use types::*;
 
-use delayed::Delayed;
+use delayed::DelayedRecords;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -75,8 +75,8 @@ pub struct SharePartition {
     undated: BTreeMap<Offset, u64>,
     /// The entries that are saved as dead.
     dead: BTreeSet<Offset>,
-    order: Order,
-    delayed: Delayed,
+    order: KeyIndex,
+    delayed: DelayedRecords,
     /// The delayed records that were opened by an operator or after a jump, until the cursor `due` reaches them.
     early: BTreeSet<Offset>,
     /// The delayed records that may have been sent after a jump of the clocks, with their timestamps.
@@ -143,14 +143,14 @@ struct Lease {
 
 /// The entries by the hash of their key. Empty without ordering.
 #[derive(Clone, Debug, Default)]
-struct Order {
+struct KeyIndex {
     open: BTreeSet<(u64, Offset)>,
     locked: BTreeSet<(u64, Offset)>,
     /// Entries with an unknown key. Any other entry may have to wait for them.
     unread: BTreeSet<Offset>,
 }
 
-impl Order {
+impl KeyIndex {
     fn of_key(set: &BTreeSet<(u64, Offset)>, key: u64) -> impl Iterator<Item = Offset> {
         set.range((key, Offset(i64::MIN))..=(key, Offset(i64::MAX))).map(|(_, offset)| *offset)
     }
@@ -191,7 +191,7 @@ impl SharePartition {
     ) -> Self {
         let mut this = SharePartition {
             rules,
-            delayed: Delayed::new(&cursor),
+            delayed: DelayedRecords::new(&cursor),
             cursor,
             end: Offset::ZERO,
             entries: BTreeMap::new(),
@@ -199,7 +199,7 @@ impl SharePartition {
             waiting: BTreeSet::new(),
             undated: BTreeMap::new(),
             dead: BTreeSet::new(),
-            order: Order::default(),
+            order: KeyIndex::default(),
             early: BTreeSet::new(),
             after_jump: BTreeMap::new(),
             overruled: BTreeMap::new(),
@@ -252,7 +252,7 @@ impl SharePartition {
     /// Applies changed settings. Present locks and backoffs keep their times.
     pub fn set_rules(&mut self, rules: Rules) {
         if std::mem::replace(&mut self.rules, rules).is_ordered != rules.is_ordered {
-            self.order = Order::default();
+            self.order = KeyIndex::default();
             self.entries.values_mut().for_each(|entry| entry.facts = None);
             let offsets: Vec<Offset> = self.entries.keys().copied().collect();
             self.order.unread.extend(offsets.iter().filter(|_| rules.is_ordered));
@@ -309,7 +309,7 @@ impl SharePartition {
     /// Places the first entry of a key, and the second, which may have been the first.
     fn place_key(&mut self, key: u64) {
         let first_two = {
-            let mut offsets = Order::of_key(&self.order.open, key);
+            let mut offsets = KeyIndex::of_key(&self.order.open, key);
             [offsets.next(), offsets.next()]
         };
         first_two.into_iter().flatten().for_each(|offset| self.place(offset));

@@ -1,6 +1,6 @@
 //! An operator's decision about one record, in whatever state it is.
 
-use super::{JobState, JobStatus, Now, Order, Outcome, RecordFacts, SharePartition, Stage};
+use super::{JobState, JobStatus, KeyIndex, Now, Outcome, RecordFacts, SharePartition, Stage};
 use std::sync::Arc;
 use strandline_metadata::share::{Due, OpenState};
 use strandline_record::Offset;
@@ -63,7 +63,7 @@ impl SharePartition {
                 (JobStatus::delayed(Due { time_ms, offset }, now), facts.and_then(|facts| facts.key))
             }
         };
-        let of_key = key.into_iter().flat_map(|key| Order::of_key(&self.order.open, key));
+        let of_key = key.into_iter().flat_map(|key| KeyIndex::of_key(&self.order.open, key));
         match of_key.take_while(|it| *it < offset).find(|it| self.entries[it].stage != Stage::Finished) {
             Some(first) if *action == JobAction::Run => Err(JobRefusal::BehindKey(first)),
             _ => Ok(job),

@@ -1,6 +1,6 @@
 //! The state of each record, and the reasons why due records are held back.
 
-use super::{Entry, Now, Order, QueueStatus, SharePartition, Stage};
+use super::{Entry, KeyIndex, Now, QueueStatus, SharePartition, Stage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::share::Due;
@@ -127,7 +127,8 @@ impl SharePartition {
     /// The record of the same key for which an entry waits.
     fn in_front(&self, offset: Offset, entry: &Entry) -> Option<Offset> {
         let key = entry.key()?;
-        let mut first = Order::of_key(&self.order.locked, key).chain(Order::of_key(&self.order.open, key));
+        let mut first =
+            KeyIndex::of_key(&self.order.locked, key).chain(KeyIndex::of_key(&self.order.open, key));
         first.next().filter(|first| *first != offset)
     }
 

@@ -20,7 +20,7 @@ pub struct Rules {
     pub backoff_max_ms: u64,
     /// Whether a record waits for the earlier ones of its key.
     pub is_ordered: bool,
-    /// Whether a dead record stays open until its letter is written.
+    /// Whether a dead record stays open until it is written to the dead-letter topic.
     pub has_letters: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct RecordFacts {
     pub deliver_at_ms: Option<i64>,
 }
 
-/// The right of one worker to acknowledge some records.
+/// The permission for one worker to acknowledge some records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
     /// A member of Kafka's protocol, or `None` for the holder of a receipt.
@@ -97,7 +97,7 @@ pub enum Outcome {
     Return,
 }
 
-/// The name of one delivery of a record.
+/// Identifies one delivery of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     pub offset: Offset,
@@ -115,7 +115,7 @@ pub struct Receipt {
 
 /// Reason why an acknowledgement changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stale {
+pub enum StaleAcknowledgement {
     #[error("its lock has ended, and the record is delivered again; renew locks, or choose a longer one")]
     LockEnded,
     #[error("its lock has ended, and another worker holds the record; renew locks, or choose a longer one")]
@@ -148,7 +148,7 @@ pub struct QueueCounters {
     pub released: u64,
     /// Locks that ran out.
     pub expired: u64,
-    /// Records that were rejected or had their last delivery, with or without a letter.
+    /// Records that were rejected or had their last delivery, with or without a dead-letter topic.
     pub died: u64,
     /// Unfinished offsets that retention, compaction or DeleteRecords removed.
     pub removed: u64,
@@ -163,7 +163,7 @@ pub struct QueueStatus {
     pub locked: u64,
     pub backoff: u64,
     pub delayed: u64,
-    /// Dead records whose letter is not written yet.
+    /// Dead records that are not written to the dead-letter topic yet.
     pub dead: u64,
     /// The sum of the five numbers above.
     pub lag: u64,
@@ -171,7 +171,7 @@ pub struct QueueStatus {
     pub oldest_age_ms: Option<u64>,
     /// The first open record, while the open list is full and no record is available.
     pub blocking_offset: Option<Offset>,
-    /// The error of the last attempt to write letters, while they wait.
+    /// The error of the last attempt to write dead letters, while they wait.
     pub letters_error: Option<String>,
     pub counters: QueueCounters,
 }

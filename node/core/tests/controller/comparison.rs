@@ -1,6 +1,6 @@
 //! The election after a crash of all in-sync replicas.
 
-use super::{Led, led};
+use super::{Fixture, fixture};
 use crate::common::{Cluster, id, tp};
 use strandline_core::controller::reassignment::drain_progress;
 use strandline_core::controller::{LogEnd, LogEndReport};
@@ -8,15 +8,15 @@ use strandline_metadata::{Command, MetadataVersion};
 use strandline_record::{BrokerEpoch, LeaderEpoch, Offset, PartitionEpoch};
 
 /// All brokers are down. The ELR has 1 and 2.
-fn all_down(version: MetadataVersion) -> Led {
+fn all_down(version: MetadataVersion) -> Fixture {
     let mut cluster = Cluster::of(3);
     cluster.apply(Command::SetMetadataVersion { version });
     cluster.topic(&[&[1, 2, 3]], &[]);
     [3, 2, 1].into_iter().for_each(|broker| cluster.fence(broker));
-    led(cluster)
+    fixture(cluster)
 }
 
-impl Led {
+impl Fixture {
     /// Starts a broker after a crash, with a log that ends in this epoch at this offset.
     fn restart(&mut self, broker: u64, epoch: i32, end: i64) -> &mut LogEndReport {
         let registered = self.cluster.register(broker, None);
@@ -35,71 +35,71 @@ impl Led {
 
 #[test]
 fn the_longer_of_two_members_leads_without_a_third() {
-    let mut led = all_down(MetadataVersion::V12);
-    led.carry_on(60_000);
-    led.restart(1, 1, 100);
-    assert_eq!(led.leader_after(20_000), None, "the wait begins with the first return");
-    led.restart(2, 1, 200);
-    assert_eq!(led.leader_after(300), Some((2, true)));
-    led.cluster.fence(2);
-    assert_eq!(led.cluster.partition(0).leader, None, "1 has not caught up");
+    let mut fixture = all_down(MetadataVersion::V12);
+    fixture.carry_on(60_000);
+    fixture.restart(1, 1, 100);
+    assert_eq!(fixture.leader_after(20_000), None, "the wait begins with the first return");
+    fixture.restart(2, 1, 200);
+    assert_eq!(fixture.leader_after(300), Some((2, true)));
+    fixture.cluster.fence(2);
+    assert_eq!(fixture.cluster.partition(0).leader, None, "1 has not caught up");
 }
 
 #[test]
 fn a_member_leads_at_once_if_it_has_not_crashed_or_before_version_12() {
-    let mut led = all_down(MetadataVersion::V12);
-    led.restart(1, 1, 100);
-    led.cluster.unfence(2);
-    assert_eq!(led.leader_after(0), Some((2, true)));
-    let mut led = all_down(MetadataVersion::V11);
-    led.restart(1, 1, 100);
-    assert_eq!(led.leader_after(0), Some((1, true)));
+    let mut fixture = all_down(MetadataVersion::V12);
+    fixture.restart(1, 1, 100);
+    fixture.cluster.unfence(2);
+    assert_eq!(fixture.leader_after(0), Some((2, true)));
+    let mut fixture = all_down(MetadataVersion::V11);
+    fixture.restart(1, 1, 100);
+    assert_eq!(fixture.leader_after(0), Some((1, true)));
 }
 
 #[test]
 fn one_member_leads_after_the_wait_unless_a_high_watermark_shows_that_it_is_short() {
     for (visible, leader) in [(100, Some((1, true))), (101, None)] {
-        let mut led = all_down(MetadataVersion::V12);
-        led.restart(1, 1, 100).high_watermark = (Offset(visible), LeaderEpoch(1));
-        led.restart(3, 1, 100);
-        assert_eq!(led.leader_after(29_000), None, "3 was out of sync, so it confirms nothing");
-        assert_eq!(led.leader_after(60_000), leader);
+        let mut fixture = all_down(MetadataVersion::V12);
+        fixture.restart(1, 1, 100).high_watermark = (Offset(visible), LeaderEpoch(1));
+        fixture.restart(3, 1, 100);
+        assert_eq!(fixture.leader_after(29_000), None, "3 was out of sync, so it confirms nothing");
+        assert_eq!(fixture.leader_after(60_000), leader);
     }
 }
 
 #[test]
 fn a_member_that_is_being_drained_is_waited_for_like_any_other() {
-    let mut led = all_down(MetadataVersion::V12);
-    led.restart(1, 1, 100);
-    led.restart(3, 1, 50);
-    led.cluster.drain(2);
-    assert_eq!(led.leader_after(29_000), None);
-    assert_eq!(drain_progress(&led.cluster.image, id(2)).orphaned, 1, "the drain says why it waits");
-    led.restart(2, 1, 200);
-    assert_eq!(led.leader_after(300), Some((2, true)));
+    let mut fixture = all_down(MetadataVersion::V12);
+    fixture.restart(1, 1, 100);
+    fixture.restart(3, 1, 50);
+    fixture.cluster.drain(2);
+    assert_eq!(fixture.leader_after(29_000), None);
+    assert_eq!(drain_progress(&fixture.cluster.image, id(2)).orphaned, 1, "the drain says why it waits");
+    fixture.restart(2, 1, 200);
+    assert_eq!(fixture.leader_after(300), Some((2, true)));
 }
 
 #[test]
 fn a_known_older_copy_does_not_lead_alone() {
-    let mut led = all_down(MetadataVersion::V12);
-    led.restart(1, 1, 100).is_older_copy = true;
-    assert_eq!(led.leader_after(60_000), None);
-    led.restart(3, 1, 150);
-    assert_eq!(led.leader_after(60_000), None, "3 has more, but was out of sync");
-    led.restart(2, 1, 200);
-    assert_eq!(led.leader_after(300), Some((2, true)));
+    let mut fixture = all_down(MetadataVersion::V12);
+    fixture.restart(1, 1, 100).is_older_copy = true;
+    assert_eq!(fixture.leader_after(60_000), None);
+    fixture.restart(3, 1, 150);
+    assert_eq!(fixture.leader_after(60_000), None, "3 has more, but was out of sync");
+    fixture.restart(2, 1, 200);
+    assert_eq!(fixture.leader_after(300), Some((2, true)));
 }
 
 /// All brokers have crashed at once, and the controller has fenced them in this order.
-fn after_power_cut(order: [u64; 3]) -> Led {
+fn after_power_cut(order: [u64; 3]) -> Fixture {
     let mut cluster = Cluster::of(3);
     cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V14 });
     cluster.topic(&[&[1, 2, 3]], &[]);
-    let mut led = led(cluster);
+    let mut fixture = fixture(cluster);
     for broker in order {
-        led.agree(Command::FenceBroker { id: id(broker), epoch: led.cluster.epoch(broker) });
+        fixture.agree(Command::FenceBroker { id: id(broker), epoch: fixture.cluster.epoch(broker) });
     }
-    led
+    fixture
 }
 
 const ORDERS: [[u64; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
@@ -107,45 +107,45 @@ const ORDERS: [[u64; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1
 #[test]
 fn the_longer_of_two_logs_leads_at_once_in_whatever_order_the_brokers_were_fenced() {
     for order in ORDERS {
-        let mut led = after_power_cut(order);
-        led.restart(2, 1, 90);
-        led.restart(1, 1, 100);
-        assert_eq!(led.leader_after(300), Some((1, true)), "{order:?}");
+        let mut fixture = after_power_cut(order);
+        fixture.restart(2, 1, 90);
+        fixture.restart(1, 1, 100);
+        assert_eq!(fixture.leader_after(300), Some((1, true)), "{order:?}");
     }
 }
 
 #[test]
 fn an_undamaged_replica_leads_although_one_broker_is_late_and_one_has_lost_its_end() {
     for order in ORDERS {
-        let mut led = after_power_cut(order);
-        led.restart(1, 1, 100);
-        led.restart(2, 1, 100).has_lost_end = true;
-        let epoch = led.cluster.epoch(2);
-        led.agree(Command::ReplicaDamaged { id: id(2), epoch, tp: tp(0), from: Offset(100) });
-        assert_eq!(led.leader_after(300), Some((1, true)), "{order:?}");
+        let mut fixture = after_power_cut(order);
+        fixture.restart(1, 1, 100);
+        fixture.restart(2, 1, 100).has_lost_end = true;
+        let epoch = fixture.cluster.epoch(2);
+        fixture.agree(Command::ReplicaDamaged { id: id(2), epoch, tp: tp(0), from: Offset(100) });
+        assert_eq!(fixture.leader_after(300), Some((1, true)), "{order:?}");
     }
 }
 
 #[test]
 fn another_replica_leads_only_if_its_log_continues_that_of_the_best_member() {
     for (end_of_first_epoch, leader) in [(100, 3), (99, 1)] {
-        let mut led = all_down(MetadataVersion::V12);
-        led.restart(1, 1, 100);
-        led.restart(2, 1, 90);
+        let mut fixture = all_down(MetadataVersion::V12);
+        fixture.restart(1, 1, 100);
+        fixture.restart(2, 1, 90);
         let first = LogEnd { last_epoch: Some(LeaderEpoch(1)), end: Offset(end_of_first_epoch) };
-        led.restart(3, 2, 200).earlier = vec![first];
-        assert_eq!(led.leader_after(300), Some((leader, true)));
+        fixture.restart(3, 2, 200).earlier = vec![first];
+        assert_eq!(fixture.leader_after(300), Some((leader, true)));
     }
 }
 
 #[test]
 fn logs_that_have_lost_their_ends_wait_for_all_replicas_and_begin_a_new_history() {
-    let mut led = all_down(MetadataVersion::V12);
-    led.restart(1, 1, 100).has_lost_end = true;
-    led.restart(2, 1, 120).has_lost_end = true;
-    assert_eq!(led.leader_after(120_000), None);
-    led.restart(3, 1, 50);
-    assert_eq!(led.leader_after(300), Some((2, false)));
+    let mut fixture = all_down(MetadataVersion::V12);
+    fixture.restart(1, 1, 100).has_lost_end = true;
+    fixture.restart(2, 1, 120).has_lost_end = true;
+    assert_eq!(fixture.leader_after(120_000), None);
+    fixture.restart(3, 1, 50);
+    assert_eq!(fixture.leader_after(300), Some((2, false)));
 }
 
 #[test]
@@ -162,12 +162,12 @@ fn records_from_before_an_unclean_election_count_if_they_were_visible_after_it()
         });
         cluster.fence(3);
         let learnt_in = LeaderEpoch(cluster.partition(0).unclean_epoch.0 - epochs_before);
-        let mut led = led(cluster);
-        led.restart(3, 1, 100);
-        led.restart(2, 1, 100);
-        led.restart(1, 1, 200).high_watermark = (Offset(200), learnt_in);
-        led.carry_on(300);
-        assert_eq!(led.cluster.partition(0).leader, Some(id(leader)));
+        let mut fixture = fixture(cluster);
+        fixture.restart(3, 1, 100);
+        fixture.restart(2, 1, 100);
+        fixture.restart(1, 1, 200).high_watermark = (Offset(200), learnt_in);
+        fixture.carry_on(300);
+        assert_eq!(fixture.cluster.partition(0).leader, Some(id(leader)));
     }
 }
 

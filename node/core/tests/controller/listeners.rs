@@ -1,6 +1,6 @@
 //! Brokers that lack a listener of the others.
 
-use super::{led, to};
+use super::{fixture, to};
 use crate::common::{Cluster, id, ids, tp};
 use strandline_core::controller::placement::place;
 use strandline_metadata::balancing::PlacementRule;
@@ -88,10 +88,10 @@ fn leadership_leaves_a_broker_without_the_listener_after_the_upgrade() {
     let mut cluster = listening(MetadataVersion::V13, &[KAFKA, KAFKA, NONE]);
     cluster.topic(&[&[3, 1, 2]], &[]);
     assert_eq!(coordinators(&cluster), [1, 2, 3]);
-    let mut led = led(cluster);
-    assert_eq!(led.carry_on(30_000), []);
-    led.agree(Command::SetMetadataVersion { version: MetadataVersion::V14 });
-    assert_eq!(led.carry_on(30_000), [to(0, 1)]);
+    let mut fixture = fixture(cluster);
+    assert_eq!(fixture.carry_on(30_000), []);
+    fixture.agree(Command::SetMetadataVersion { version: MetadataVersion::V14 });
+    assert_eq!(fixture.carry_on(30_000), [to(0, 1)]);
 }
 
 #[test]
@@ -107,22 +107,22 @@ fn a_broker_without_the_listener_gets_only_followers_of_a_new_topic() {
 fn a_person_can_move_a_partition_to_a_broker_without_the_listener() {
     let mut cluster = listening(MetadataVersion::V14, &[KAFKA, KAFKA, NONE]);
     cluster.topic(&[&[1, 3]], &[]);
-    let mut led = led(cluster);
-    led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[3])) });
-    led.carry_on(30_000);
-    assert_eq!(led.cluster.partition(0).replicas, ids(&[3]));
+    let mut fixture = fixture(cluster);
+    fixture.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[3])) });
+    fixture.carry_on(30_000);
+    assert_eq!(fixture.cluster.partition(0).replicas, ids(&[3]));
 }
 
 #[test]
 fn a_drain_of_leaders_uses_a_broker_without_the_listener_as_the_last_resort() {
     let mut cluster = listening(MetadataVersion::V14, &[KAFKA, KAFKA, NONE, NONE]);
     cluster.topic(&[&[1, 3, 2], &[1, 3, 4]], &[]);
-    let mut led = led(cluster);
-    led.agree(Command::SetStandby { id: id(1), standby: true });
-    led.carry_on(30_000);
-    assert_eq!(led.cluster.partition(0).leader, Some(id(2)));
-    assert_eq!(led.cluster.partition(1).leader, Some(id(3)));
-    assert_eq!(coordinators(&led.cluster), [1, 2]);
+    let mut fixture = fixture(cluster);
+    fixture.agree(Command::SetStandby { id: id(1), standby: true });
+    fixture.carry_on(30_000);
+    assert_eq!(fixture.cluster.partition(0).leader, Some(id(2)));
+    assert_eq!(fixture.cluster.partition(1).leader, Some(id(3)));
+    assert_eq!(coordinators(&fixture.cluster), [1, 2]);
 }
 
 #[test]
@@ -131,10 +131,10 @@ fn a_chosen_leader_without_the_listener_stays_until_it_is_drained() {
     cluster.topic(&[&[3, 1, 2]], &[]);
     cluster.apply(Command::SetPlacementRule { partitions: vec![tp(0)], rule: PlacementRule::Manual });
     cluster.apply(to(0, 3));
-    let mut led = led(cluster);
-    led.carry_on(30_000);
-    assert_eq!(led.cluster.partition(0).leader, Some(id(3)));
-    led.agree(Command::SetStandby { id: id(3), standby: true });
-    led.carry_on(30_000);
-    assert_eq!(led.cluster.partition(0).leader, Some(id(1)));
+    let mut fixture = fixture(cluster);
+    fixture.carry_on(30_000);
+    assert_eq!(fixture.cluster.partition(0).leader, Some(id(3)));
+    fixture.agree(Command::SetStandby { id: id(3), standby: true });
+    fixture.carry_on(30_000);
+    assert_eq!(fixture.cluster.partition(0).leader, Some(id(1)));
 }

@@ -22,7 +22,7 @@ use strandline_core::controller::{
 use strandline_metadata::{Command, Delta, Election, Response};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
-struct Led {
+struct Fixture {
     cluster: Cluster,
     controller: Controller,
     now_ms: u64,
@@ -40,9 +40,9 @@ struct Led {
     voters: Option<BTreeSet<BrokerId>>,
 }
 
-fn led(cluster: Cluster) -> Led {
+fn fixture(cluster: Cluster) -> Fixture {
     let controller = Controller::new(id(1), ControllerConfig::default(), &cluster.image, 0);
-    Led {
+    Fixture {
         cluster,
         controller,
         now_ms: 0,
@@ -55,7 +55,7 @@ fn led(cluster: Cluster) -> Led {
     }
 }
 
-impl Led {
+impl Fixture {
     /// Lets time pass while every unfenced broker sends heartbeats. Returns the controller's proposals.
     fn pass(&mut self, ms: u64) -> Vec<Command> {
         let mut proposed = std::mem::take(&mut self.proposed);
@@ -83,7 +83,7 @@ impl Led {
             let is_question =
                 |effect: &Effect| matches!(effect, Effect::AskLogEnds { .. } | Effect::AskLogSizes { .. });
             let (questions, effects): (Vec<_>, _) = effects.into_iter().partition(is_question);
-            questions.into_iter().for_each(|question| self.answer(question));
+            questions.into_iter().for_each(|question| self.respond(question));
             for command in commands(effects) {
                 // The states of brokers are agreed on at once, so that tests see only the decisions that follow.
                 if matches!(command, Command::SetBrokerState { .. }) {
@@ -98,7 +98,7 @@ impl Led {
     }
 
     /// Sends a broker's report about its logs, if it has one.
-    fn answer(&mut self, question: Effect) {
+    fn respond(&mut self, question: Effect) {
         if let Effect::AskLogSizes { id, partitions, .. } = question {
             // A new replica has copied nothing.
             let is_new = |tp| self.cluster.image.new_replicas(tp).any(|new| new == id);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_core::controller::placement::place;
 use strandline_core::controller::plan::{PlannedMove, Scope, plan_moves};
-use strandline_core::controller::restoration::Fitness;
+use strandline_core::controller::restoration::BrokerConditions;
 use strandline_core::controller::space::Space;
 use strandline_metadata::Command;
 use strandline_metadata::balancing::PlacementRule;
@@ -88,10 +88,17 @@ fn used(cluster: &Cluster, size: impl Fn(TopicPartition) -> u64) -> BTreeMap<Bro
 }
 
 /// The facts about disks of these capacities.
-fn disks(cluster: &Cluster, size: impl Fn(TopicPartition) -> u64, capacity: impl Fn(u64) -> u64) -> Fitness {
+fn disks(
+    cluster: &Cluster,
+    size: impl Fn(TopicPartition) -> u64,
+    capacity: impl Fn(u64) -> u64,
+) -> BrokerConditions {
     let room = used(cluster, &size).into_iter().map(|(id, used)| (id, capacity(id.0).saturating_sub(used)));
     let sizes = cluster.image.partitions.keys().map(|tp| (*tp, size(*tp)));
-    Fitness { space: Space::with_sizes(room.collect(), sizes.collect()), ..Fitness::default() }
+    BrokerConditions {
+        space: Space::with_sizes(room.collect(), sizes.collect()),
+        ..BrokerConditions::default()
+    }
 }
 
 proptest! {
@@ -113,7 +120,7 @@ proptest! {
             let lists = cluster.image.partitions.values();
             lists.map(|p| p.replicas.iter().map(rack).collect::<BTreeSet<_>>().len()).collect::<Vec<_>>()
         };
-        let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL);
         let apart = racks_of(&cluster);
         let moved = replicas_moved(&moves);
         carry_out(&mut cluster, &moves);
@@ -128,7 +135,7 @@ proptest! {
             let leads = counts(&cluster, |list| list[..1].to_vec());
             prop_assert!(spread(&leads) <= 1, "{:?}", leads);
         }
-        prop_assert_eq!(plan_moves(&cluster.image, &Fitness::default(), Scope::ALL), vec![]);
+        prop_assert_eq!(plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL), vec![]);
     }
 
     #[test]
@@ -211,7 +218,7 @@ fn a_new_node_leads_its_share_of_the_one_busy_topic() {
 fn leaders_are_evened_out_through_a_chain_of_nodes_before_anything_is_copied() {
     let mut cluster = Cluster::of(3);
     cluster.topic(&[&[1, 2], &[1, 2], &[2, 3]], &[]);
-    let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL);
     assert_eq!((moves.len(), replicas_moved(&moves)), (2, 0), "{moves:?}");
     carry_out(&mut cluster, &moves);
     assert_eq!(spread(&preferred_leaders(&cluster, TOPIC)), 0);
@@ -223,7 +230,7 @@ fn a_new_topic_is_placed_as_a_plan_would_leave_it() {
         let mut cluster = Cluster::of(3 + seed % 6);
         for partitions in [1, 12, 3, 7, 1, 30] {
             add_topic(&mut cluster, partitions, 3, seed);
-            let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
+            let moves = plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL);
             assert_eq!(replicas_moved(&moves), 0, "{seed}: {moves:?}");
         }
     }
@@ -248,7 +255,7 @@ fn an_even_cluster_stays_as_it_is() {
     let mut cluster = Cluster::of(4);
     let lists = place(&cluster.image, None, 40, 3, 7).unwrap();
     create(&mut cluster, &lists);
-    assert_eq!(plan_moves(&cluster.image, &Fitness::default(), Scope::ALL), []);
+    assert_eq!(plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL), []);
 }
 
 #[test]
@@ -258,7 +265,7 @@ fn replicas_on_one_rack_are_spread_even_if_the_load_is_even() {
         cluster.join(broker, Some(rack));
     }
     cluster.topic(&[&[1, 2], &[3, 4]], &[]);
-    let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &BrokerConditions::default(), Scope::ALL);
     carry_out(&mut cluster, &moves);
     for number in 0..2 {
         let replicas = &cluster.partition(number).replicas;
@@ -273,8 +280,8 @@ fn cordoned_unfit_and_absent_nodes_get_nothing() {
     create(&mut cluster, &lists);
     cluster.fence(4);
     cluster.apply(Command::SetCordoned { id: id(5), cordoned: true });
-    let fitness = Fitness { unfit: [id(6)].into(), ..Fitness::default() };
-    let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
+    let conditions = BrokerConditions { ineligible: [id(6)].into(), ..BrokerConditions::default() };
+    let moves = plan_moves(&cluster.image, &conditions, Scope::ALL);
     assert!(!moves.is_empty());
     assert!(moves.iter().flat_map(|change| &change.to).all(|id| id.0 <= 3), "{moves:?}");
     assert!(cluster.image.topics.get(&TOPIC).is_some());
@@ -289,8 +296,8 @@ fn a_disk_that_other_files_fill_up_is_relieved_once() {
     let before = used(&cluster, size)[&id(3)];
     // The other disks have much space. Node 3 has room for what it holds.
     let capacity = |broker: u64| if broker == 3 { before } else { 1 << 40 };
-    let fitness = Fitness { unfit: [id(3)].into(), ..disks(&cluster, size, capacity) };
-    let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
+    let conditions = BrokerConditions { ineligible: [id(3)].into(), ..disks(&cluster, size, capacity) };
+    let moves = plan_moves(&cluster.image, &conditions, Scope::ALL);
     assert!(moves.iter().flat_map(PlannedMove::added).all(|to| to != id(3)), "a full disk gets nothing");
     carry_out(&mut cluster, &moves);
     assert!(used(&cluster, size)[&id(3)] * 2 <= before, "{before}, then {:?}", used(&cluster, size));
@@ -356,9 +363,9 @@ fn a_plan_for_10_000_partitions_takes_seconds_at_most() {
         if joins {
             cluster.join(100, None);
         }
-        let fitness = disks(&cluster, |tp| size(tp.partition.0) * MIB, |_| 1 << 60);
+        let conditions = disks(&cluster, |tp| size(tp.partition.0) * MIB, |_| 1 << 60);
         let before = processor_time();
-        let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
+        let moves = plan_moves(&cluster.image, &conditions, Scope::ALL);
         let took = processor_time() - before;
         println!("{case}: {} moves planned in {took:?}", moves.len());
         assert!(took.as_secs() < 10, "{case}: {took:?}");

@@ -1,11 +1,11 @@
 //! Restoration of the intended number of replicas.
 
-use super::{Led, led, to};
+use super::{Fixture, fixture, to};
 use crate::common::{Cluster, TOPIC, id, ids, tp};
 use strandline_core::controller::ControllerConfig;
 use strandline_core::controller::placement::place;
 use strandline_core::controller::plan::PlannedMove;
-use strandline_core::controller::restoration::{Fitness, loses_replicas, plan, removal_commands};
+use strandline_core::controller::restoration::{BrokerConditions, loses_replicas, plan, removal_commands};
 use strandline_metadata::balancing::PlacementRule;
 use strandline_metadata::slow::{SlowCause, SlowChange, Slowness};
 use strandline_metadata::{Command, MetadataVersion};
@@ -19,7 +19,7 @@ fn upgraded(brokers: u64) -> Cluster {
     cluster
 }
 
-impl Led {
+impl Fixture {
     fn replicas(&self, number: i32) -> Vec<u64> {
         self.cluster.partition(number).replicas.iter().map(|id| id.0).collect()
     }
@@ -51,19 +51,19 @@ impl Led {
 fn a_removed_nodes_replicas_are_restored_as_soon_as_a_node_can_take_them() {
     let mut cluster = upgraded(3);
     cluster.topic(&[THREE, THREE], &[]);
-    let mut led = led(cluster);
-    led.fence(3);
-    led.drain(3);
-    led.finish();
-    assert_eq!(led.replicas(0), [1, 2]);
-    led.agree(Command::UnregisterBroker { id: id(3) });
-    assert_eq!(led.carry_on(60_000), [], "there is no node for a third replica, and nothing is proposed");
-    led.cluster.join(4, None);
-    led.carry_on(2_000);
-    assert_eq!(led.cluster.image.new_replicas(tp(0)).collect::<Vec<_>>(), ids(&[4]));
-    led.finish();
-    assert_eq!((led.replicas(0), led.replicas(1)), (vec![1, 2, 4], vec![1, 2, 4]));
-    assert_eq!(led.carry_on(20_000), []);
+    let mut fixture = fixture(cluster);
+    fixture.fence(3);
+    fixture.drain(3);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [1, 2]);
+    fixture.agree(Command::UnregisterBroker { id: id(3) });
+    assert_eq!(fixture.carry_on(60_000), [], "there is no node for a third replica, and nothing is proposed");
+    fixture.cluster.join(4, None);
+    fixture.carry_on(2_000);
+    assert_eq!(fixture.cluster.image.new_replicas(tp(0)).collect::<Vec<_>>(), ids(&[4]));
+    fixture.finish();
+    assert_eq!((fixture.replicas(0), fixture.replicas(1)), (vec![1, 2, 4], vec![1, 2, 4]));
+    assert_eq!(fixture.carry_on(20_000), []);
 }
 
 #[test]
@@ -71,21 +71,21 @@ fn a_node_that_is_away_keeps_its_replicas_for_a_while_and_is_then_replaced() {
     for returns in [true, false] {
         let mut cluster = upgraded(4);
         cluster.topic(&[THREE], &[]);
-        let mut led = led(cluster);
-        led.fence(3);
-        assert_eq!(led.carry_on(REPLACE_AFTER_MS - 2_000), []);
+        let mut fixture = fixture(cluster);
+        fixture.fence(3);
+        assert_eq!(fixture.carry_on(REPLACE_AFTER_MS - 2_000), []);
         if returns {
-            led.cluster.unfence(3);
+            fixture.cluster.unfence(3);
             let delta = strandline_metadata::Delta { full: true, ..Default::default() };
-            led.sees(&delta);
-            led.finish();
-            assert_eq!(led.replicas(0), [1, 2, 3]);
+            fixture.sees(&delta);
+            fixture.finish();
+            assert_eq!(fixture.replicas(0), [1, 2, 3]);
             continue;
         }
-        led.carry_on(3_000);
-        assert_eq!(led.replicas(0), [1, 2, 3, 4], "3 leaves when 4 is in sync");
-        led.finish();
-        assert_eq!(led.replicas(0), [1, 2, 4]);
+        fixture.carry_on(3_000);
+        assert_eq!(fixture.replicas(0), [1, 2, 3, 4], "3 leaves when 4 is in sync");
+        fixture.finish();
+        assert_eq!(fixture.replicas(0), [1, 2, 4]);
     }
 }
 
@@ -93,37 +93,37 @@ fn a_node_that_is_away_keeps_its_replicas_for_a_while_and_is_then_replaced() {
 fn a_node_keeps_its_replicas_for_the_time_that_is_set_for_it() {
     let mut cluster = upgraded(4);
     cluster.topic(&[THREE], &[]);
-    let mut led = led(cluster);
-    led.controller.set_replace_after([(id(2), 1_000), (id(3), u64::MAX)].into());
-    led.fence(3);
-    assert_eq!(led.carry_on(REPLACE_AFTER_MS * 2), []);
-    led.controller.set_replace_after([(id(3), REPLACE_AFTER_MS)].into());
-    led.carry_on(5_000);
-    assert_eq!(led.replicas(0), [1, 2, 3, 4], "the time of the suspension counts as absence");
+    let mut fixture = fixture(cluster);
+    fixture.controller.set_replace_after([(id(2), 1_000), (id(3), u64::MAX)].into());
+    fixture.fence(3);
+    assert_eq!(fixture.carry_on(REPLACE_AFTER_MS * 2), []);
+    fixture.controller.set_replace_after([(id(3), REPLACE_AFTER_MS)].into());
+    fixture.carry_on(5_000);
+    assert_eq!(fixture.replicas(0), [1, 2, 3, 4], "the time of the suspension counts as absence");
 }
 
 #[test]
 fn replicas_are_not_replaced_while_half_of_the_nodes_are_away() {
     let mut cluster = upgraded(4);
     cluster.topic(&[&[1, 2]], &[]);
-    let mut led = led(cluster);
-    led.fence(2);
-    led.fence(3);
-    assert_eq!(led.carry_on(REPLACE_AFTER_MS * 2), []);
+    let mut fixture = fixture(cluster);
+    fixture.fence(2);
+    fixture.fence(3);
+    assert_eq!(fixture.carry_on(REPLACE_AFTER_MS * 2), []);
 }
 
 #[test]
 fn a_copy_to_a_node_that_dies_is_begun_again_elsewhere_before_long() {
     let mut cluster = upgraded(5);
     cluster.topic(&[&[1, 2]], &[]);
-    let mut led = led(cluster);
-    led.set_replication(3);
-    led.carry_on(2_000);
-    let first = led.replicas(0)[2];
-    led.fence(first);
-    led.carry_on(ControllerConfig::default().abandon_copy_after_ms + 2_000);
-    led.finish();
-    let replicas = led.replicas(0);
+    let mut fixture = fixture(cluster);
+    fixture.set_replication(3);
+    fixture.carry_on(2_000);
+    let first = fixture.replicas(0)[2];
+    fixture.fence(first);
+    fixture.carry_on(ControllerConfig::default().abandon_copy_after_ms + 2_000);
+    fixture.finish();
+    let replicas = fixture.replicas(0);
     assert!(replicas.len() == 3 && !replicas.contains(&first), "{replicas:?}");
 }
 
@@ -131,20 +131,20 @@ fn a_copy_to_a_node_that_dies_is_begun_again_elsewhere_before_long() {
 fn the_number_of_replicas_follows_the_command_up_and_down() {
     let mut cluster = upgraded(5);
     cluster.topic(&[&[1], &[2]], &[]);
-    let mut led = led(cluster);
-    led.set_replication(3);
-    led.finish();
-    let grown = (led.replicas(0), led.replicas(1));
+    let mut fixture = fixture(cluster);
+    fixture.set_replication(3);
+    fixture.finish();
+    let grown = (fixture.replicas(0), fixture.replicas(1));
     assert_eq!((grown.0.len(), grown.1.len()), (3, 3));
     assert_eq!((grown.0[0], grown.1[0]), (1, 2), "the preferred leaders stay");
-    led.set_replication(2);
-    led.finish();
-    assert_eq!((led.replicas(0).len(), led.replicas(1).len()), (2, 2));
-    assert_eq!((led.replicas(0)[0], led.replicas(1)[0]), (1, 2));
-    led.set_replication(7);
-    led.finish();
-    assert_eq!(led.replicas(0).len(), 5, "there are no more nodes");
-    assert_eq!(led.carry_on(20_000), []);
+    fixture.set_replication(2);
+    fixture.finish();
+    assert_eq!((fixture.replicas(0).len(), fixture.replicas(1).len()), (2, 2));
+    assert_eq!((fixture.replicas(0)[0], fixture.replicas(1)[0]), (1, 2));
+    fixture.set_replication(7);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0).len(), 5, "there are no more nodes");
+    assert_eq!(fixture.carry_on(20_000), []);
 }
 
 #[test]
@@ -152,10 +152,10 @@ fn of_too_many_replicas_the_one_out_of_sync_goes_first() {
     let mut cluster = upgraded(3);
     cluster.topic(&[THREE], &[]);
     cluster.fence(2);
-    let mut led = led(cluster);
-    led.set_replication(2);
-    led.finish();
-    assert_eq!(led.replicas(0), [1, 3]);
+    let mut fixture = fixture(cluster);
+    fixture.set_replication(2);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [1, 3]);
 }
 
 #[test]
@@ -166,10 +166,10 @@ fn cordoned_nodes_get_nothing_and_racks_stay_apart() {
     }
     cluster.topic(&[&[1, 2]], &[]);
     cluster.apply(Command::SetCordoned { id: id(4), cordoned: true });
-    let mut led = led(cluster);
-    led.set_replication(3);
-    led.finish();
-    assert_eq!(led.replicas(0), [1, 2, 5]);
+    let mut fixture = fixture(cluster);
+    fixture.set_replication(3);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [1, 2, 5]);
 }
 
 #[test]
@@ -177,30 +177,30 @@ fn at_most_so_many_partitions_copy_at_once_and_one_that_cannot_copy_holds_up_non
     let mut cluster = upgraded(4);
     let one: &[u64] = &[1];
     cluster.topic(&vec![one; 40], &[]);
-    let mut led = led(cluster);
-    led.set_replication(2);
-    led.carry_on(5_000);
-    let copying = |led: &Led| led.cluster.image.new_replicas.size();
-    assert_eq!(copying(&led), ControllerConfig::default().max_moves);
-    led.finish();
-    assert_eq!(copying(&led), 0);
-    assert!((0..40).all(|number| led.replicas(number).len() == 2));
+    let mut fixture = fixture(cluster);
+    fixture.set_replication(2);
+    fixture.carry_on(5_000);
+    let copying = |fixture: &Fixture| fixture.cluster.image.new_replicas.size();
+    assert_eq!(copying(&fixture), ControllerConfig::default().max_moves);
+    fixture.finish();
+    assert_eq!(copying(&fixture), 0);
+    assert!((0..40).all(|number| fixture.replicas(number).len() == 2));
 }
 
 #[test]
 fn an_ordered_reassignment_is_left_to_the_person_and_its_number_stays() {
     let mut cluster = upgraded(4);
     cluster.topic(&[THREE], &[]);
-    let mut led = led(cluster);
-    led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[4, 2])) });
-    led.finish();
-    assert_eq!(led.replicas(0), [4, 2]);
-    assert_eq!(led.carry_on(20_000), []);
-    led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[1, 2, 3])) });
-    led.carry_on(2_000);
-    led.agree(Command::OrderReassignment { tp: tp(0), target: None });
-    led.finish();
-    assert_eq!(led.replicas(0), [4, 2]);
+    let mut fixture = fixture(cluster);
+    fixture.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[4, 2])) });
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [4, 2]);
+    assert_eq!(fixture.carry_on(20_000), []);
+    fixture.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[1, 2, 3])) });
+    fixture.carry_on(2_000);
+    fixture.agree(Command::OrderReassignment { tp: tp(0), target: None });
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [4, 2]);
 }
 
 /// Regression test: the third replica never came back.
@@ -208,31 +208,31 @@ fn an_ordered_reassignment_is_left_to_the_person_and_its_number_stays() {
 fn rebalancing_a_partition_that_lacks_a_replica_leaves_the_intended_number_alone() {
     let mut cluster = upgraded(3);
     cluster.topic(&[THREE], &[]);
-    let mut led = led(cluster);
-    led.fence(2);
-    led.drain(2);
-    led.finish();
-    led.agree(Command::UnregisterBroker { id: id(2) });
+    let mut fixture = fixture(cluster);
+    fixture.fence(2);
+    fixture.drain(2);
+    fixture.finish();
+    fixture.agree(Command::UnregisterBroker { id: id(2) });
     let change =
         PlannedMove { tp: tp(0), from: ids(&[1, 3]), to: ids(&[3, 1]), rule: PlacementRule::Leaders };
-    change.order(&led.cluster.image).into_iter().for_each(|command| led.agree(command));
-    led.finish();
-    assert_eq!(led.replicas(0), [3, 1]);
-    led.cluster.join(4, None);
-    led.finish();
-    assert_eq!(led.replicas(0), [3, 1, 4]);
+    change.order(&fixture.cluster.image).into_iter().for_each(|command| fixture.agree(command));
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [3, 1]);
+    fixture.cluster.join(4, None);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [3, 1, 4]);
 }
 
 #[test]
 fn a_node_on_standby_gives_up_leadership_and_keeps_its_replicas() {
     let mut cluster = upgraded(3);
     cluster.topic(&[THREE], &[]);
-    let mut led = led(cluster);
-    led.agree(Command::SetStandby { id: id(1), standby: true });
-    assert_eq!(led.carry_on(30_000), [to(0, 2)]);
-    led.agree(Command::SetStandby { id: id(1), standby: false });
-    assert_eq!(led.carry_on(30_000), [to(0, 1)]);
-    assert_eq!(led.replicas(0), [1, 2, 3]);
+    let mut fixture = fixture(cluster);
+    fixture.agree(Command::SetStandby { id: id(1), standby: true });
+    assert_eq!(fixture.carry_on(30_000), [to(0, 2)]);
+    fixture.agree(Command::SetStandby { id: id(1), standby: false });
+    assert_eq!(fixture.carry_on(30_000), [to(0, 1)]);
+    assert_eq!(fixture.replicas(0), [1, 2, 3]);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_partition_without_a_leader_is_not_copied() {
     cluster.fence(2);
     cluster.fence(1);
     cluster.apply(Command::SetReplication { topic: TOPIC, partition: None, replicas: 3 });
-    assert_eq!(plan(&cluster.image, &Fitness::default(), [tp(0)]), []);
+    assert_eq!(plan(&cluster.image, &BrokerConditions::default(), [tp(0)]), []);
 }
 
 #[test]
@@ -264,19 +264,19 @@ fn a_drain_during_a_move_takes_no_replica_from_a_partition_that_has_a_spare_one(
     for (brokers, loses) in [(5, false), (4, true)] {
         let mut cluster = upgraded(brokers);
         cluster.topic(&[THREE], &[]);
-        let mut led = led(cluster);
-        led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[1, 2, 4])) });
-        led.carry_on(1_000);
-        assert_eq!(led.replicas(0), [1, 2, 3, 4]);
+        let mut fixture = fixture(cluster);
+        fixture.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[1, 2, 4])) });
+        fixture.carry_on(1_000);
+        assert_eq!(fixture.replicas(0), [1, 2, 3, 4]);
         if loses {
-            led.fence(3);
-            led.drain(3);
+            fixture.fence(3);
+            fixture.drain(3);
         }
-        let mut drained = led.cluster.clone();
+        let mut drained = fixture.cluster.clone();
         drained.drain(2);
-        let planned = plan(&drained.image, &Fitness::default(), [tp(0)]);
+        let planned = plan(&drained.image, &BrokerConditions::default(), [tp(0)]);
         let [(_, target)] = &planned[..] else { panic!("{planned:?}") };
-        assert_eq!(loses_replicas(&led.cluster.image, tp(0), target), loses, "{target:?}");
+        assert_eq!(loses_replicas(&fixture.cluster.image, tp(0), target), loses, "{target:?}");
     }
 }
 
@@ -287,9 +287,9 @@ fn the_only_free_place_goes_to_a_dead_replica_while_a_drained_one_waits() {
     cluster.topic(&[THREE], &[]);
     cluster.drain(1);
     cluster.drain(3);
-    let fitness = Fitness { unfit: [id(5)].into(), ..Fitness::default() };
+    let conditions = BrokerConditions { ineligible: [id(5)].into(), ..BrokerConditions::default() };
     cluster.fence(3);
-    assert_eq!(plan(&cluster.image, &fitness, [tp(0)]), [(tp(0), ids(&[1, 2, 4]))]);
+    assert_eq!(plan(&cluster.image, &conditions, [tp(0)]), [(tp(0), ids(&[1, 2, 4]))]);
 }
 
 /// The cluster of an upgrade, whose metadata version records no states yet.
@@ -298,11 +298,11 @@ fn dead_nodes_that_hold_nothing_do_not_count_as_a_mass_failure() {
     let mut cluster = upgraded(6);
     cluster.topic(&[&[3, 4, 5]], &[]);
     (1..=3).for_each(|broker| cluster.fence(broker));
-    let mut led = led(cluster);
-    led.voters = Some(ids(&[3, 4, 5]).into_iter().collect());
-    led.carry_on(REPLACE_AFTER_MS + 2_000);
-    led.finish();
-    assert_eq!(led.replicas(0), [6, 4, 5]);
+    let mut fixture = fixture(cluster);
+    fixture.voters = Some(ids(&[3, 4, 5]).into_iter().collect());
+    fixture.carry_on(REPLACE_AFTER_MS + 2_000);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [6, 4, 5]);
 }
 
 #[test]
@@ -312,14 +312,14 @@ fn a_replica_that_stays_out_of_sync_is_replaced_unless_it_catches_up() {
         cluster.topic(&[THREE], &[]);
         cluster.fence(3);
         cluster.unfence(3);
-        let mut led = led(cluster);
-        led.size = 1_000;
+        let mut fixture = fixture(cluster);
+        fixture.size = 1_000;
         for minute in 0..17 {
-            led.behind.insert(3, if catches_up { 500 - minute } else { 500 });
-            led.carry_on(60_000);
-            assert!(minute >= 14 || led.replicas(0) == THREE, "{minute}");
+            fixture.behind.insert(3, if catches_up { 500 - minute } else { 500 });
+            fixture.carry_on(60_000);
+            assert!(minute >= 14 || fixture.replicas(0) == THREE, "{minute}");
         }
-        assert_eq!(led.replicas(0).contains(&4), !catches_up);
+        assert_eq!(fixture.replicas(0).contains(&4), !catches_up);
     }
 }
 
@@ -332,8 +332,8 @@ fn the_replicas_of_a_slow_node_are_not_replaced() {
     cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V14 });
     let change = SlowChange::Mark(Slowness { cause: SlowCause::Disk, delay_ms: 200 });
     cluster.apply(Command::SetSlow { id: id(3), change, seen: cluster.image.index });
-    let mut led = led(cluster);
-    for command in led.pass(REPLACE_AFTER_MS + 120_000) {
+    let mut fixture = fixture(cluster);
+    for command in fixture.pass(REPLACE_AFTER_MS + 120_000) {
         assert!(!matches!(command, Command::SetReassignment { .. }), "{command:?}");
     }
 }
@@ -342,10 +342,10 @@ fn the_replicas_of_a_slow_node_are_not_replaced() {
 fn a_copy_that_stalls_is_tried_once_on_each_node() {
     let mut cluster = upgraded(4);
     cluster.topic(&[&[1, 2]], &[]);
-    let mut led = led(cluster);
-    led.size = 1_000;
-    led.set_replication(3);
-    let commands = led.carry_on(5 * REPLACE_AFTER_MS);
+    let mut fixture = fixture(cluster);
+    fixture.size = 1_000;
+    fixture.set_replication(3);
+    let commands = fixture.carry_on(5 * REPLACE_AFTER_MS);
     let targets = commands.iter().filter(|command| matches!(command, Command::SetReassignment { .. }));
     assert_eq!(targets.count(), 2, "{commands:?}");
 }
@@ -355,16 +355,16 @@ fn a_drain_whose_target_dies_keeps_the_replica_and_a_removal_gives_it_up() {
     let mut cluster = upgraded(4);
     cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::LATEST });
     cluster.topic(&[THREE], &[]);
-    let mut led = led(cluster);
-    led.drain(3);
-    led.carry_on(2_000);
-    led.fence(4);
-    led.carry_on(REPLACE_AFTER_MS + 10_000);
-    led.finish();
-    assert_eq!(led.replicas(0), THREE);
-    removal_commands(&led.cluster.image, id(3)).into_iter().for_each(|command| led.agree(command));
-    led.finish();
-    assert_eq!(led.replicas(0), [1, 2]);
+    let mut fixture = fixture(cluster);
+    fixture.drain(3);
+    fixture.carry_on(2_000);
+    fixture.fence(4);
+    fixture.carry_on(REPLACE_AFTER_MS + 10_000);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), THREE);
+    removal_commands(&fixture.cluster.image, id(3)).into_iter().for_each(|command| fixture.agree(command));
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [1, 2]);
 }
 
 #[test]
@@ -373,10 +373,10 @@ fn a_shorter_list_waits_for_a_running_replica_that_is_behind() {
     cluster.topic(&[THREE], &[("min.insync.replicas", "1")]);
     cluster.fence(2);
     cluster.unfence(2);
-    let mut led = led(cluster);
-    led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[2, 3])) });
-    led.carry_on(10_000);
-    assert_eq!(led.replicas(0), THREE);
-    led.finish();
-    assert_eq!(led.replicas(0), [2, 3]);
+    let mut fixture = fixture(cluster);
+    fixture.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[2, 3])) });
+    fixture.carry_on(10_000);
+    assert_eq!(fixture.replicas(0), THREE);
+    fixture.finish();
+    assert_eq!(fixture.replicas(0), [2, 3]);
 }

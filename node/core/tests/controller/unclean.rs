@@ -1,6 +1,6 @@
 //! Elections that may lose records.
 
-use super::{Led, led};
+use super::{Fixture, fixture};
 use crate::common::{self, Cluster, id, tp};
 use std::collections::BTreeMap;
 use strandline_core::controller::unclean_election_command;
@@ -13,16 +13,16 @@ fn an_unclean_election_needs_permission_a_delay_and_no_better_candidate() {
     [3, 2, 1].into_iter().for_each(|broker| cluster.fence(broker));
     cluster.unfence(3);
     assert_eq!(cluster.partition(0).leader, None, "3 left an ISR that sufficed");
-    let mut led = led(cluster);
-    assert_eq!(led.pass(10_000), [], "the topic does not allow it");
-    led.cluster.configure("unclean.leader.election.enable", "true");
+    let mut fixture = fixture(cluster);
+    assert_eq!(fixture.pass(10_000), [], "the topic does not allow it");
+    fixture.cluster.configure("unclean.leader.election.enable", "true");
     let unclean = Command::ElectLeader { tp: tp(0), kind: Election::Unclean };
-    assert_eq!(led.pass(900), [unclean], "nodes of the first version know no other");
-    led.cluster.apply(upgrade());
-    led.logs = BTreeMap::from([(3, (Some(1), 5))]);
-    assert_eq!(led.carry_on(2_000), [recovery(&led, 3)]);
-    assert_eq!(led.cluster.partition(0).leader, Some(id(3)));
-    assert_eq!(led.pass(1_000), []);
+    assert_eq!(fixture.pass(900), [unclean], "nodes of the first version know no other");
+    fixture.cluster.apply(upgrade());
+    fixture.logs = BTreeMap::from([(3, (Some(1), 5))]);
+    assert_eq!(fixture.carry_on(2_000), [recovery(&fixture, 3)]);
+    assert_eq!(fixture.cluster.partition(0).leader, Some(id(3)));
+    assert_eq!(fixture.pass(1_000), []);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn upgrade() -> Command {
 }
 
 /// All replicas were killed at once, and records were acknowledged before they were flushed.
-fn all_killed() -> Led {
+fn all_killed() -> Fixture {
     let mut cluster = Cluster::of(3);
     cluster.apply(upgrade());
     cluster.topic(&[&[1, 2, 3]], &[("flush", "os")]);
@@ -58,29 +58,29 @@ fn all_killed() -> Led {
         cluster.register(broker, None);
     }
     assert_eq!((cluster.partition(0).isr.len(), cluster.partition(0).elr.len()), (0, 0));
-    led(cluster)
+    fixture(cluster)
 }
 
 #[test]
 fn when_all_nodes_were_killed_the_most_complete_log_leads_once_every_member_is_back() {
-    let mut led = all_killed();
-    led.cluster.unfence(1);
-    led.cluster.unfence(2);
+    let mut fixture = all_killed();
+    fixture.cluster.unfence(1);
+    fixture.cluster.unfence(2);
     // The epoch counts before the length: the additional records of 1 were never agreed on.
-    led.logs = BTreeMap::from([(1, (Some(1), 90)), (2, (Some(2), 70)), (3, (Some(2), 71))]);
-    assert_eq!(led.pass(60_000), [], "3 may have more");
-    led.cluster.unfence(3);
-    assert_eq!(led.carry_on(1_000), [recovery(&led, 3)]);
-    assert_eq!(led.cluster.partition(0).leader, Some(id(3)));
+    fixture.logs = BTreeMap::from([(1, (Some(1), 90)), (2, (Some(2), 70)), (3, (Some(2), 71))]);
+    assert_eq!(fixture.pass(60_000), [], "3 may have more");
+    fixture.cluster.unfence(3);
+    assert_eq!(fixture.carry_on(1_000), [recovery(&fixture, 3)]);
+    assert_eq!(fixture.cluster.partition(0).leader, Some(id(3)));
 }
 
 #[test]
 fn a_replica_that_left_the_isr_before_all_were_killed_is_not_waited_for() {
-    let mut led = all_killed();
-    led.cluster.unfence(2);
-    led.cluster.unfence(3);
-    led.logs = BTreeMap::from([(2, (Some(2), 70)), (3, (Some(2), 70))]);
-    assert_eq!(led.carry_on(1_000), [recovery(&led, 2)], "of equal logs the first in the list");
+    let mut fixture = all_killed();
+    fixture.cluster.unfence(2);
+    fixture.cluster.unfence(3);
+    fixture.logs = BTreeMap::from([(2, (Some(2), 70)), (3, (Some(2), 70))]);
+    assert_eq!(fixture.carry_on(1_000), [recovery(&fixture, 2)], "of equal logs the first in the list");
 }
 
 #[test]
@@ -91,20 +91,20 @@ fn a_replica_that_does_not_report_its_log_end_delays_an_election_only_for_a_whil
     [3, 2, 1].into_iter().for_each(|broker| cluster.fence(broker));
     cluster.unfence(2);
     cluster.unfence(3);
-    let mut led = led(cluster);
-    led.logs = BTreeMap::from([(3, (None, 0))]);
-    assert_eq!(led.carry_on(7_900), []);
-    assert_eq!(led.carry_on(1_000), [recovery(&led, 3)]);
+    let mut fixture = fixture(cluster);
+    fixture.logs = BTreeMap::from([(3, (None, 0))]);
+    assert_eq!(fixture.carry_on(7_900), []);
+    assert_eq!(fixture.carry_on(1_000), [recovery(&fixture, 3)]);
 }
 
 /// The RecoverPartition command that makes `leader` the leader of the partition as it is now.
-fn recovery(led: &Led, leader: u64) -> Command {
-    let partition_epoch = led.cluster.partition(0).partition_epoch;
+fn recovery(fixture: &Fixture, leader: u64) -> Command {
+    let partition_epoch = fixture.cluster.partition(0).partition_epoch;
     Command::RecoverPartition {
         tp: tp(0),
         partition_epoch: strandline_record::PartitionEpoch(partition_epoch.0 - 1),
         leader: id(leader),
-        broker_epoch: led.cluster.epoch(leader),
+        broker_epoch: fixture.cluster.epoch(leader),
         ordered: false,
     }
 }

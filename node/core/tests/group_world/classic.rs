@@ -15,7 +15,7 @@ pub type World = super::World<GroupState>;
 pub const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 
 impl Coordinator for GroupState {
-    type Answer = Answer;
+    type Response = ClassicResponse;
     type Group = Group;
     type Limits = GroupLimits;
 
@@ -127,16 +127,16 @@ impl World {
         format!("{} {}: {}", d.phase.as_str(), d.generation, members.join(" "))
     }
 
-    pub fn joined(&mut self, reply: ReplyId) -> JoinAnswer {
+    pub fn joined(&mut self, reply: ReplyId) -> JoinResponse {
         match self.take(reply) {
-            Some(Ok(Answer::Join(response))) => response,
+            Some(Ok(ClassicResponse::Join(response))) => response,
             other => panic!("not a join answer: {other:?}"),
         }
     }
 
     pub fn synced(&mut self, reply: ReplyId) -> Vec<u8> {
         match self.take(reply) {
-            Some(Ok(Answer::Sync(response))) => response.assignment.to_vec(),
+            Some(Ok(ClassicResponse::Sync(response))) => response.assignment.to_vec(),
             other => panic!("not a sync answer: {other:?}"),
         }
     }
@@ -167,8 +167,8 @@ impl World {
         (world, ids)
     }
 
-    /// All of `requests` join at the first coordinator, and the leader assigns. Returns the join answers.
-    pub fn stabilize(&mut self, requests: Vec<JoinRequest>) -> Vec<JoinAnswer> {
+    /// All of `requests` join at the first coordinator, and the leader assigns. Returns the join responses.
+    pub fn stabilize(&mut self, requests: Vec<JoinRequest>) -> Vec<JoinResponse> {
         let joins: Vec<_> = requests.into_iter().map(|request| self.join(0, request)).collect();
         self.advance(1_000);
         self.settle();
@@ -178,7 +178,7 @@ impl World {
     }
 
     /// Everyone syncs; each member is assigned its own name.
-    pub fn assign(&mut self, responses: &[JoinAnswer]) {
+    pub fn assign(&mut self, responses: &[JoinResponse]) {
         let leader = responses.iter().find(|a| a.leader == a.member_id).expect("the leader is among them");
         let assignments: Vec<(Arc<str>, Arc<[u8]>)> =
             leader.members.iter().map(|m| (m.member_id.clone(), m.member_id.as_bytes().into())).collect();

@@ -14,7 +14,7 @@ use uuid::Uuid;
 pub type World = super::World<ConsumerGroupState>;
 
 impl Coordinator for ConsumerGroupState {
-    type Answer = HeartbeatAnswer;
+    type Response = HeartbeatResponse;
     type Group = ConsumerGroup;
     type Limits = ConsumerGroupLimits;
 

@@ -16,7 +16,7 @@ pub const GROUP: &str = "g";
 
 /// The events that the coordinators of both protocols have in common.
 pub trait Coordinator: Sized {
-    type Answer: Clone;
+    type Response: Clone;
     type Group: PartialEq;
     type Limits: Clone + Default;
 
@@ -28,7 +28,7 @@ pub trait Coordinator: Sized {
     fn deadline(&self) -> Option<u64>;
 }
 
-pub type Effects<C> = Vec<Effect<<C as Coordinator>::Answer>>;
+pub type Effects<C> = Vec<Effect<<C as Coordinator>::Response>>;
 
 pub struct Proposal {
     /// Coordinator that made the proposal.
@@ -46,11 +46,11 @@ pub struct World<C: Coordinator> {
     pub proposals: Vec<Proposal>,
     /// Number of proposals ever made.
     pub proposed: usize,
-    /// Answers that the test has not read yet.
-    pub responses: BTreeMap<ReplyId, Result<C::Answer, GroupError>>,
+    /// Responses that the test has not read yet.
+    pub responses: BTreeMap<ReplyId, Result<C::Response, GroupError>>,
     /// Every response ever given, in order.
-    pub log: Vec<(ReplyId, Result<C::Answer, GroupError>)>,
-    answered: BTreeSet<ReplyId>,
+    pub log: Vec<(ReplyId, Result<C::Response, GroupError>)>,
+    responded: BTreeSet<ReplyId>,
     next_reply: u64,
     next_member: u64,
 }
@@ -73,7 +73,7 @@ impl<C: Coordinator> World<C> {
             proposed: 0,
             responses: BTreeMap::new(),
             log: Vec::new(),
-            answered: BTreeSet::new(),
+            responded: BTreeSet::new(),
             next_reply: 0,
             next_member: 0,
         };
@@ -100,7 +100,7 @@ impl<C: Coordinator> World<C> {
         for effect in effects {
             match effect {
                 Effect::Reply { id, response } => {
-                    assert!(self.answered.insert(id), "a request is answered once");
+                    assert!(self.responded.insert(id), "a request is answered once");
                     self.log.push((id, response.clone()));
                     self.responses.insert(id, response);
                 }
@@ -170,7 +170,7 @@ impl<C: Coordinator> World<C> {
         self.now_ms = end;
     }
 
-    pub fn take(&mut self, reply: ReplyId) -> Option<Result<C::Answer, GroupError>> {
+    pub fn take(&mut self, reply: ReplyId) -> Option<Result<C::Response, GroupError>> {
         self.responses.remove(&reply)
     }
 

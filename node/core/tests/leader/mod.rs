@@ -16,7 +16,7 @@ use strandline_record::{BrokerId, LeaderEpoch, Offset};
 const CONFIG: LeaderConfig = LeaderConfig { lag_max_ms: 10_000, resend_ms: 500 };
 
 /// Broker 1 leads partition 0 of [1, 2, 3] with the log `start..end`, all flushed.
-struct Led {
+struct Fixture {
     cluster: Cluster,
     leader: Leader,
     /// Where each epoch of the leader's log ends.
@@ -25,15 +25,15 @@ struct Led {
     number: u64,
 }
 
-fn led() -> Led {
+fn fixture() -> Fixture {
     led_with(&[], 0, 0)
 }
 
-fn led_with(configs: &[(&str, &str)], log_end: i64, high_watermark: i64) -> Led {
+fn led_with(configs: &[(&str, &str)], log_end: i64, high_watermark: i64) -> Fixture {
     let mut cluster = Cluster::of(4);
     cluster.topic(&[&[1, 2, 3]], configs);
     let leader = lead(&cluster, log_end, high_watermark);
-    Led { cluster, leader, epochs: vec![], now_ms: 0, number: 0 }
+    Fixture { cluster, leader, epochs: vec![], now_ms: 0, number: 0 }
 }
 
 fn lead(cluster: &Cluster, log_end: i64, high_watermark: i64) -> Leader {
@@ -52,7 +52,7 @@ fn lead(cluster: &Cluster, log_end: i64, high_watermark: i64) -> Leader {
     })
 }
 
-impl Led {
+impl Fixture {
     fn lookup(&self) -> impl Fn(LeaderEpoch) -> EpochEnd + use<> {
         let epochs = self.epochs.clone();
         move |asked| {
@@ -121,8 +121,8 @@ impl Led {
     fn agreed(&mut self, effects: Effects) -> Effects {
         let (response, _) = self.cluster.apply(effects.alter.expect("a proposal"));
         match response {
-            Response::Partition(partition) => self.leader.alter_answer(Ok(&partition), self.now_ms),
-            Response::Rejected(rejection) => self.leader.alter_answer(Err(&rejection), self.now_ms),
+            Response::Partition(partition) => self.leader.handle_alter_response(Ok(&partition), self.now_ms),
+            Response::Rejected(rejection) => self.leader.handle_alter_response(Err(&rejection), self.now_ms),
             other => panic!("{other:?}"),
         }
     }
@@ -146,102 +146,102 @@ fn set(ids: &[u64]) -> BTreeSet<BrokerId> {
 
 #[test]
 fn the_high_watermark_waits_for_the_flush_of_every_in_sync_replica() {
-    let mut led = led();
-    assert_eq!(advanced(&led.write(5)), None);
-    assert_eq!(advanced(&led.caught_up(2, 5)), None, "nothing is known of 3");
-    let (_, effects) = led.fetch(3, 5, 1, 3);
+    let mut fixture = fixture();
+    assert_eq!(advanced(&fixture.write(5)), None);
+    assert_eq!(advanced(&fixture.caught_up(2, 5)), None, "nothing is known of 3");
+    let (_, effects) = fixture.fetch(3, 5, 1, 3);
     assert_eq!(advanced(&effects), Some(3), "3 has 5 records and has flushed 3");
-    assert_eq!(advanced(&led.ack(3, 5).1), Some(5));
-    assert!(led.leader.is_acknowledged(Acks::All, Offset(5)));
-    assert!(!led.leader.is_acknowledged(Acks::All, Offset(6)));
+    assert_eq!(advanced(&fixture.ack(3, 5).1), Some(5));
+    assert!(fixture.leader.is_acknowledged(Acks::All, Offset(5)));
+    assert!(!fixture.leader.is_acknowledged(Acks::All, Offset(6)));
 }
 
 #[test]
 fn the_flushed_end_of_all_replicas_is_known_once_each_has_acknowledged_in_the_epoch() {
-    let mut led = led();
-    let held = |led: &Led| led.leader.min_flushed_end().map(Offset::get);
-    let _ = led.write(5);
-    let _ = led.caught_up(2, 5);
-    assert_eq!(held(&led), None, "nothing is known of 3");
-    let _ = led.fetch(3, 5, 1, 3);
-    assert_eq!(held(&led), Some(3), "what is not flushed does not count");
-    led.cluster.fence(3);
-    let _ = led.sees_image();
-    let _ = led.write(9);
-    let _ = led.caught_up(2, 9);
-    assert_eq!(held(&led), Some(3), "it has that much wherever it is");
+    let mut fixture = fixture();
+    let held = |fixture: &Fixture| fixture.leader.min_flushed_end().map(Offset::get);
+    let _ = fixture.write(5);
+    let _ = fixture.caught_up(2, 5);
+    assert_eq!(held(&fixture), None, "nothing is known of 3");
+    let _ = fixture.fetch(3, 5, 1, 3);
+    assert_eq!(held(&fixture), Some(3), "what is not flushed does not count");
+    fixture.cluster.fence(3);
+    let _ = fixture.sees_image();
+    let _ = fixture.write(9);
+    let _ = fixture.caught_up(2, 9);
+    assert_eq!(held(&fixture), Some(3), "it has that much wherever it is");
 }
 
 #[test]
 fn the_leaders_own_flush_counts_like_any_other() {
-    let mut led = led();
-    let token = led.leader.flush_token();
-    assert!(led.leader.appended(Offset(5), 0).is_empty());
-    led.epochs = vec![(1, 5)];
-    let _ = led.caught_up(2, 5);
-    assert_eq!(advanced(&led.caught_up(3, 5)), None);
-    assert!(!led.leader.is_acknowledged(Acks::Leader, Offset(5)));
-    assert_eq!(advanced(&led.leader.flushed(token, Offset(4))), Some(4));
-    assert!(led.leader.is_acknowledged(Acks::Leader, Offset(4)));
+    let mut fixture = fixture();
+    let token = fixture.leader.flush_token();
+    assert!(fixture.leader.appended(Offset(5), 0).is_empty());
+    fixture.epochs = vec![(1, 5)];
+    let _ = fixture.caught_up(2, 5);
+    assert_eq!(advanced(&fixture.caught_up(3, 5)), None);
+    assert!(!fixture.leader.is_acknowledged(Acks::Leader, Offset(5)));
+    assert_eq!(advanced(&fixture.leader.flushed(token, Offset(4))), Some(4));
+    assert!(fixture.leader.is_acknowledged(Acks::Leader, Offset(4)));
     let stale = strandline_core::partition::FlushToken { truncations: 1, ..token };
-    assert!(led.leader.flushed(stale, Offset(5)).is_empty());
+    assert!(fixture.leader.flushed(stale, Offset(5)).is_empty());
 }
 
 #[test]
 fn without_flush_ack_appended_records_count_as_acknowledged() {
-    let mut led = led_with(&[("flush", "interval")], 0, 0);
-    led.epochs = vec![(1, 5)];
-    let _ = led.leader.appended(Offset(5), 0);
-    let _ = led.fetch(2, 5, 1, 0);
-    let (_, effects) = led.fetch(3, 4, 1, 0);
+    let mut fixture = led_with(&[("flush", "interval")], 0, 0);
+    fixture.epochs = vec![(1, 5)];
+    let _ = fixture.leader.appended(Offset(5), 0);
+    let _ = fixture.fetch(2, 5, 1, 0);
+    let (_, effects) = fixture.fetch(3, 4, 1, 0);
     assert_eq!(advanced(&effects), Some(4));
 }
 
 #[test]
 fn the_high_watermark_does_not_move_while_the_isr_is_below_the_minimum() {
-    let mut led = led();
-    let _ = led.write(2);
-    let _ = (led.caught_up(2, 2), led.caught_up(3, 2));
-    led.cluster.fence(2);
-    led.cluster.fence(3);
-    let _ = led.sees_image();
-    assert!(led.leader.committed_isr().len() < led.leader.min_insync());
-    assert_eq!(advanced(&led.write(9)), None);
+    let mut fixture = fixture();
+    let _ = fixture.write(2);
+    let _ = (fixture.caught_up(2, 2), fixture.caught_up(3, 2));
+    fixture.cluster.fence(2);
+    fixture.cluster.fence(3);
+    let _ = fixture.sees_image();
+    assert!(fixture.leader.committed_isr().len() < fixture.leader.min_insync());
+    assert_eq!(advanced(&fixture.write(9)), None);
     assert_eq!(
-        led.leader.check_produce(Acks::All),
+        fixture.leader.check_produce(Acks::All),
         Err(ProduceRefusal::NotEnoughReplicas { isr: 1, min_insync: 2 })
     );
-    assert_eq!(led.leader.check_produce(Acks::Leader), Ok(()));
-    led.cluster.configure("min.insync.replicas", "1");
-    assert_eq!(advanced(&led.sees_image()), Some(9), "the new minimum counts when the image shows it");
-    assert_eq!(led.leader.check_produce(Acks::All), Ok(()));
+    assert_eq!(fixture.leader.check_produce(Acks::Leader), Ok(()));
+    fixture.cluster.configure("min.insync.replicas", "1");
+    assert_eq!(advanced(&fixture.sees_image()), Some(9), "the new minimum counts when the image shows it");
+    assert_eq!(fixture.leader.check_produce(Acks::All), Ok(()));
 }
 
 /// The ELR follows the same rule: with a lower minimum here, its members would lack acknowledged records.
 #[test]
 fn the_leader_lowers_a_topics_own_minimum_from_metadata_version_2_on() {
-    let mut led = led_with(&[("min.insync.replicas", "2")], 0, 0);
-    led.cluster.apply(Command::SetReassignment { tp: tp(0), target: Some(vec![id(4)]) });
-    led.cluster.fence(2);
-    led.cluster.fence(3);
-    let _ = led.sees_image();
-    assert_eq!(led.leader.min_insync(), 2);
-    assert_eq!(advanced(&led.write(5)), None);
-    led.cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V2 });
-    assert_eq!(advanced(&led.sees_image()), Some(5));
+    let mut fixture = led_with(&[("min.insync.replicas", "2")], 0, 0);
+    fixture.cluster.apply(Command::SetReassignment { tp: tp(0), target: Some(vec![id(4)]) });
+    fixture.cluster.fence(2);
+    fixture.cluster.fence(3);
+    let _ = fixture.sees_image();
+    assert_eq!(fixture.leader.min_insync(), 2);
+    assert_eq!(advanced(&fixture.write(5)), None);
+    fixture.cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V2 });
+    assert_eq!(advanced(&fixture.sees_image()), Some(5));
 }
 
 #[test]
 fn a_diverging_follower_is_told_where_the_logs_diverge() {
     // Epoch 1 ends at 4, 3 at 7, the leader's own 5 at 9.
-    let mut led = led();
+    let mut fixture = fixture();
     for _ in 0..4 {
-        led.cluster.elect(0, 2);
-        led.cluster.elect(0, 1);
+        fixture.cluster.elect(0, 2);
+        fixture.cluster.elect(0, 1);
     }
-    led.leader = lead(&led.cluster, 7, 4);
-    led.epochs = vec![(1, 4), (3, 7)];
-    let _ = led.write(9);
+    fixture.leader = lead(&fixture.cluster, 7, 4);
+    fixture.epochs = vec![(1, 4), (3, 7)];
+    let _ = fixture.write(9);
     let diverging =
         |epoch, end| FetchDecision::Diverging { epoch: Some(LeaderEpoch(epoch)), end: Offset(end) };
     for (next, last_epoch, expected) in [
@@ -257,125 +257,125 @@ fn a_diverging_follower_is_told_where_the_logs_diverge() {
         (7, 0, FetchDecision::Send { from: Offset(7) }),
         (8, 0, FetchDecision::Diverging { epoch: None, end: Offset(0) }),
     ] {
-        let (decision, _) = led.fetch(2, next, last_epoch, next);
+        let (decision, _) = fixture.fetch(2, next, last_epoch, next);
         assert_eq!(decision, expected, "{next} after epoch {last_epoch}");
     }
 }
 
 #[test]
 fn a_diverging_fetch_acknowledges_nothing() {
-    let mut led = led_with(&[("min.insync.replicas", "1")], 0, 0);
-    let _ = led.write(5);
-    let _ = led.caught_up(2, 5);
-    let (decision, effects) = led.fetch(3, 6, 1, 6);
+    let mut fixture = led_with(&[("min.insync.replicas", "1")], 0, 0);
+    let _ = fixture.write(5);
+    let _ = fixture.caught_up(2, 5);
+    let (decision, effects) = fixture.fetch(3, 6, 1, 6);
     assert_eq!(decision, FetchDecision::Diverging { epoch: Some(LeaderEpoch(1)), end: Offset(5) });
     assert_eq!(advanced(&effects), None);
-    let (refused, effects) = led.ack(3, 6);
+    let (refused, effects) = fixture.ack(3, 6);
     assert_eq!((refused, advanced(&effects)), (Err(Refusal::NoFetch), None));
 }
 
 #[test]
 fn an_acknowledgement_from_before_the_logs_matched_is_refused_however_late() {
-    let mut led = led();
-    let _ = led.write(5);
-    let _ = led.caught_up(2, 5);
-    let _ = led.fetch(3, 6, 1, 0);
+    let mut fixture = fixture();
+    let _ = fixture.write(5);
+    let _ = fixture.caught_up(2, 5);
+    let _ = fixture.fetch(3, 6, 1, 0);
     let before = FollowerAck {
-        number: led.number,
+        number: fixture.number,
         broker: id(3),
-        broker_epoch: led.cluster.epoch(3),
-        leader_epoch: led.leader.epoch(),
+        broker_epoch: fixture.cluster.epoch(3),
+        leader_epoch: fixture.leader.epoch(),
         flushed_end: Offset(6),
     };
-    let _ = led.fetch(3, 0, 0, 0);
-    let (refused, effects) = led.leader.follower_ack(&before, 0);
+    let _ = fixture.fetch(3, 0, 0, 0);
+    let (refused, effects) = fixture.leader.follower_ack(&before, 0);
     assert_eq!((refused, effects), (Err(Refusal::NoFetch), Effects::default()));
-    assert_eq!(advanced(&led.ack(3, 2).1), Some(2));
+    assert_eq!(advanced(&fixture.ack(3, 2).1), Some(2));
 }
 
 #[test]
 fn a_follower_below_the_log_start_restarts_there() {
-    let mut led = led();
-    let _ = led.write(9);
-    let _ = (led.caught_up(2, 9), led.caught_up(3, 9));
-    led.leader.log_start_moved(Offset(6));
-    let (decision, _) = led.fetch(2, 5, 1, 5);
+    let mut fixture = fixture();
+    let _ = fixture.write(9);
+    let _ = (fixture.caught_up(2, 9), fixture.caught_up(3, 9));
+    fixture.leader.log_start_moved(Offset(6));
+    let (decision, _) = fixture.fetch(2, 5, 1, 5);
     assert_eq!(decision, FetchDecision::BelowLogStart { log_start: Offset(6) });
-    let (decision, _) = led.fetch(2, 6, 0, 6);
+    let (decision, _) = fixture.fetch(2, 6, 0, 6);
     assert_eq!(decision, FetchDecision::Send { from: Offset(6) });
 }
 
 #[test]
 fn an_empty_log_may_start_where_everything_below_was_visible() {
-    let mut led = led();
-    let _ = led.write(5);
-    let _ = (led.caught_up(2, 5), led.caught_up(3, 5));
-    assert_eq!(led.leader.high_watermark(), Offset(5));
-    let _ = led.write(9);
+    let mut fixture = fixture();
+    let _ = fixture.write(5);
+    let _ = (fixture.caught_up(2, 5), fixture.caught_up(3, 5));
+    assert_eq!(fixture.leader.high_watermark(), Offset(5));
+    let _ = fixture.write(9);
     // The follower had deleted everything that it had flushed, and lost the rest in a power failure.
-    assert_eq!(led.fetch(2, 5, 0, 5).0, FetchDecision::Send { from: Offset(5) });
+    assert_eq!(fixture.fetch(2, 5, 0, 5).0, FetchDecision::Send { from: Offset(5) });
     let begins_again = FetchDecision::Diverging { epoch: None, end: Offset(0) };
-    assert_eq!(led.fetch(2, 6, 0, 6).0, begins_again, "nobody can have deleted what is not visible");
+    assert_eq!(fixture.fetch(2, 6, 0, 6).0, begins_again, "nobody can have deleted what is not visible");
 }
 
 #[test]
 fn requests_of_other_brokers_and_of_other_epochs_are_refused() {
-    let mut led = led();
-    let _ = led.write(1);
-    let good = led.request(2, 0, 0, 0);
-    let refused = |led: &mut Led, fetch| match led.send(&fetch) {
+    let mut fixture = fixture();
+    let _ = fixture.write(1);
+    let good = fixture.request(2, 0, 0, 0);
+    let refused = |fixture: &mut Fixture, fetch| match fixture.send(&fetch) {
         (FetchDecision::Refused(refusal), effects) => (refusal, effects.deposed),
         other => panic!("{other:?}"),
     };
-    let stranger = FollowerFetch { broker: id(4), broker_epoch: led.cluster.epoch(4), ..good };
-    assert_eq!(refused(&mut led, stranger), (Refusal::NotReplica(id(4)), None));
+    let stranger = FollowerFetch { broker: id(4), broker_epoch: fixture.cluster.epoch(4), ..good };
+    assert_eq!(refused(&mut fixture, stranger), (Refusal::NotReplica(id(4)), None));
     let stale = FollowerFetch { broker_epoch: strandline_record::BrokerEpoch(1), ..good };
-    assert_eq!(refused(&mut led, stale), (Refusal::StaleBroker, None));
+    assert_eq!(refused(&mut fixture, stale), (Refusal::StaleBroker, None));
     let older = FollowerFetch { leader_epoch: LeaderEpoch(0), ..good };
-    assert_eq!(refused(&mut led, older), (Refusal::FencedEpoch { current: LeaderEpoch(1) }, None));
+    assert_eq!(refused(&mut fixture, older), (Refusal::FencedEpoch { current: LeaderEpoch(1) }, None));
     let newer = FollowerFetch { leader_epoch: LeaderEpoch(2), ..good };
     let deposed = Some(DeposeReason::Epoch(LeaderEpoch(2)));
-    assert_eq!(refused(&mut led, newer), (Refusal::NotLeader { epoch: LeaderEpoch(1) }, deposed));
+    assert_eq!(refused(&mut fixture, newer), (Refusal::NotLeader { epoch: LeaderEpoch(1) }, deposed));
     // From then on the leader is deposed, and its state does not change.
-    assert_eq!(refused(&mut led, good), (Refusal::NotLeader { epoch: LeaderEpoch(1) }, None));
-    assert_eq!(led.leader.check_produce(Acks::None), Err(ProduceRefusal::Deposed(LeaderEpoch(1))));
-    assert_eq!(led.leader.tick(99_999), Effects::default());
+    assert_eq!(refused(&mut fixture, good), (Refusal::NotLeader { epoch: LeaderEpoch(1) }, None));
+    assert_eq!(fixture.leader.check_produce(Acks::None), Err(ProduceRefusal::Deposed(LeaderEpoch(1))));
+    assert_eq!(fixture.leader.tick(99_999), Effects::default());
 }
 
 #[test]
 fn a_restarted_followers_old_acknowledgements_count_for_nothing() {
-    let mut led = led_with(&[("min.insync.replicas", "1")], 0, 0);
-    let _ = led.write(5);
-    let _ = (led.caught_up(2, 5), led.caught_up(3, 5));
-    assert_eq!(led.leader.high_watermark(), Offset(5));
-    led.cluster.register(2, None);
-    led.cluster.unfence(2);
-    let _ = led.sees_image();
-    assert_eq!(*led.leader.committed_isr(), set(&[1, 3]));
-    led.now_ms += 1_000;
-    assert_eq!(proposed(&led.leader.tick(led.now_ms)), Vec::<u64>::new(), "2 has not fetched since");
-    assert_eq!(proposed(&led.caught_up(2, 5)), [1, 2, 3]);
+    let mut fixture = led_with(&[("min.insync.replicas", "1")], 0, 0);
+    let _ = fixture.write(5);
+    let _ = (fixture.caught_up(2, 5), fixture.caught_up(3, 5));
+    assert_eq!(fixture.leader.high_watermark(), Offset(5));
+    fixture.cluster.register(2, None);
+    fixture.cluster.unfence(2);
+    let _ = fixture.sees_image();
+    assert_eq!(*fixture.leader.committed_isr(), set(&[1, 3]));
+    fixture.now_ms += 1_000;
+    assert_eq!(proposed(&fixture.leader.tick(fixture.now_ms)), Vec::<u64>::new(), "2 has not fetched since");
+    assert_eq!(proposed(&fixture.caught_up(2, 5)), [1, 2, 3]);
 }
 
 #[test]
 fn a_new_leader_does_not_know_the_visible_end_until_its_followers_have_its_initial_log() {
-    let mut led = led();
-    led.cluster.elect(0, 2);
-    led.cluster.elect(0, 1);
-    led.leader = lead(&led.cluster, 7, 3);
-    led.epochs = vec![(1, 7)];
-    assert!(!led.leader.offsets_available());
-    assert_eq!(led.leader.read_check(Offset(2)), ReadCheck::Ready { end: Offset(3) });
+    let mut fixture = fixture();
+    fixture.cluster.elect(0, 2);
+    fixture.cluster.elect(0, 1);
+    fixture.leader = lead(&fixture.cluster, 7, 3);
+    fixture.epochs = vec![(1, 7)];
+    assert!(!fixture.leader.offsets_available());
+    assert_eq!(fixture.leader.read_check(Offset(2)), ReadCheck::Ready { end: Offset(3) });
     for offset in [3, 7, 8] {
-        assert_eq!(led.leader.read_check(Offset(offset)), ReadCheck::NotAvailable);
+        assert_eq!(fixture.leader.read_check(Offset(offset)), ReadCheck::NotAvailable);
     }
-    let _ = led.fetch(2, 7, 1, 7);
-    let _ = led.fetch(3, 7, 1, 7);
-    assert!(led.leader.offsets_available());
+    let _ = fixture.fetch(2, 7, 1, 7);
+    let _ = fixture.fetch(3, 7, 1, 7);
+    assert!(fixture.leader.offsets_available());
     let out = ReadCheck::OutOfRange { log_start: Offset(0), log_end: Offset(7) };
-    assert_eq!(led.leader.read_check(Offset(7)), ReadCheck::AtEnd);
-    assert_eq!(led.leader.read_check(Offset(8)), out);
-    assert_eq!(led.leader.read_check(Offset(-1)), out);
+    assert_eq!(fixture.leader.read_check(Offset(7)), ReadCheck::AtEnd);
+    assert_eq!(fixture.leader.read_check(Offset(8)), out);
+    assert_eq!(fixture.leader.read_check(Offset(-1)), out);
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn a_high_watermark_from_before_an_unclean_election_is_ignored() {
     cluster.unfence(1);
     let partition = cluster.partition(0).clone();
     assert_eq!((partition.leader, partition.unclean_epoch), (Some(id(2)), partition.leader_epoch));
-    // Replica 1 has asked once and joins the ISR before it is answered; then it leads again.
+    // Replica 1 has asked once and joins the ISR before it gets the response; then it leads again.
     let joined = Command::AlterPartition {
         tp: tp(0),
         requester: id(2),
@@ -444,31 +444,34 @@ fn a_high_watermark_from_before_an_unclean_election_is_ignored() {
 
 #[test]
 fn an_image_with_a_higher_epoch_or_without_the_partition_ends_leadership() {
-    let mut first = led();
+    let mut first = fixture();
     first.cluster.elect(0, 2);
     assert_eq!(first.sees_image().deposed, Some(DeposeReason::Epoch(LeaderEpoch(2))));
     assert_eq!(first.sees_image(), Effects::default(), "once");
 
-    let mut second = led();
+    let mut second = fixture();
     second.cluster.apply(Command::DeleteTopic { id: common::TOPIC });
     assert_eq!(second.sees_image().deposed, Some(DeposeReason::Deleted));
 
-    let mut third = led();
+    let mut third = fixture();
     third.cluster.elect(0, 2);
     let now = third.cluster.partition(0).clone();
-    assert_eq!(third.leader.alter_answer(Ok(&now), 0).deposed, Some(DeposeReason::Epoch(LeaderEpoch(2))));
+    assert_eq!(
+        third.leader.handle_alter_response(Ok(&now), 0).deposed,
+        Some(DeposeReason::Epoch(LeaderEpoch(2)))
+    );
 }
 
 #[test]
 fn describing_shows_each_replica() {
-    let mut led = led();
-    led.cluster.fence(3);
-    led.cluster.unfence(3);
-    let _ = led.sees_image();
-    let _ = led.write(5);
-    led.now_ms = 100;
-    let _ = led.fetch(2, 5, 1, 2);
-    let states = led.leader.replica_states(200);
+    let mut fixture = fixture();
+    fixture.cluster.fence(3);
+    fixture.cluster.unfence(3);
+    let _ = fixture.sees_image();
+    let _ = fixture.write(5);
+    fixture.now_ms = 100;
+    let _ = fixture.fetch(2, 5, 1, 2);
+    let states = fixture.leader.replica_states(200);
     let brief: Vec<_> =
         (states.iter()).map(|s| (s.broker.get(), s.in_isr, s.log_end, s.lag, s.lag_ms)).collect();
     assert_eq!(

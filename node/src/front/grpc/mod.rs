@@ -1,7 +1,6 @@
 //! The SDK's gRPC services: they decode requests, call [`crate::service`] and encode responses.
 
 mod access;
-mod answer;
 mod body;
 mod configs;
 mod convert;
@@ -16,10 +15,11 @@ mod operations;
 mod produce;
 mod queues;
 mod registry;
+mod response;
 mod restore;
 mod rules;
 mod shape;
-mod stream_rights;
+mod stream_permissions;
 mod transactions;
 
 pub use access::AccessFront;
@@ -38,9 +38,9 @@ use crate::health::tiers;
 use crate::health::time_lag::{FirstUnread, LOOKUP_TIME};
 use crate::net::Remote;
 use crate::service::{Service, TopicRef};
-use answer::{Answer, Answers};
 use futures::{Stream, StreamExt, stream};
 use login::{Login, split};
+use response::{Respond, RpcResult};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub struct GrpcFront {
     pub service: Arc<Service>,
 }
 
-/// Time for the metadata leader to confirm the response to a question about the cluster's state.
+/// Timeout for the metadata leader to confirm that this node's image is current.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(1);
 /// Time for a new metadata version to be committed.
 const UPGRADE_DEADLINE: Duration = Duration::from_secs(5);
@@ -64,9 +64,9 @@ const MAX_LISTED: usize = 100_000;
 /// A request of a stream with more partitions is served off the runtime's workers.
 const LONG_LIST: usize = 4096;
 
-type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-impl Answers for GrpcFront {
+impl Respond for GrpcFront {
     fn error(&self, error: &ServeError) -> v1::Error {
         convert::redirect(&self.service, error)
     }
@@ -81,7 +81,7 @@ impl GrpcFront {
     /// return to an older build. Returns the versions from before.
     async fn raise_version(&self, dry_run: bool) -> Result<UpgradeResponse, ServeError> {
         let versions = self.context().raft.metadata_versions().await;
-        // The reason names the member that does not answer or must be upgraded first.
+        // The reason names the member that does not respond or must be upgraded first.
         let versions = versions.map_err(|why| ServeError::Rejected(Rejection::Invalid(why)))?;
         if !dry_run && versions.possible > versions.used {
             let command = Command::SetMetadataVersion { version: versions.possible };
@@ -120,20 +120,23 @@ fn wanted(value: i32) -> Option<i32> {
 impl Strandline for GrpcFront {
     type ProduceStream = produce::Responses;
     type FetchStream = fetch_body::Placeholder;
-    type RemoveNodeStream = Out<RemoveNodeProgress>;
+    type RemoveNodeStream = ResponseStream<RemoveNodeProgress>;
 
-    async fn produce(&self, mut request: Request<Streaming<ProduceRequest>>) -> Answer<Self::ProduceStream> {
+    async fn produce(
+        &self,
+        mut request: Request<Streaming<ProduceRequest>>,
+    ) -> RpcResult<Self::ProduceStream> {
         let body = produce::kept_body(&mut request)?;
         Ok(Response::new(produce::serve(Login::take(&mut request), body)))
     }
 
-    async fn fetch(&self, mut request: Request<Streaming<FetchRequest>>) -> Answer<Self::FetchStream> {
+    async fn fetch(&self, mut request: Request<Streaming<FetchRequest>>) -> RpcResult<Self::FetchStream> {
         let connection = request.extensions().get::<Remote>().map(|remote| remote.disconnect.clone());
         let login = Login::take(&mut request);
         Ok(fetch_body::respond(fetch::serve(login, connection.unwrap_or_default(), request.into_inner())))
     }
 
-    async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
+    async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> RpcResult<ListOffsetsResponse> {
         let (caller, request) = split(request);
         check_listed(request.partitions.len(), "partitions").map_err(invalid)?;
         let isolation = convert::isolation(request.isolation);
@@ -141,7 +144,7 @@ impl Strandline for GrpcFront {
         // A check lists the bucket, so one request must not cause thousands.
         let caller = &caller;
         let check = request.check_bucket && request.partitions.len() == 1;
-        let mut named = strandline_limits::Repeats::default();
+        let mut named = strandline_limits::RepeatLimit::default();
         let counted: Vec<_> = request
             .partitions
             .into_iter()
@@ -188,27 +191,30 @@ impl Strandline for GrpcFront {
     async fn init_producer_id(
         &self,
         request: Request<InitProducerIdRequest>,
-    ) -> Answer<InitProducerIdResponse> {
+    ) -> RpcResult<InitProducerIdResponse> {
         let (caller, request) = split(request);
         let given = caller.init_producer_id(request.producer_id, request.producer_epoch).await;
-        self.answer(given.map(|(producer_id, epoch)| InitProducerIdResponse {
+        self.respond(given.map(|(producer_id, epoch)| InitProducerIdResponse {
             error: None,
             producer_id,
             producer_epoch: epoch.into(),
         }))
     }
 
-    async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> Answer<DeleteRecordsResponse> {
+    async fn delete_records(
+        &self,
+        request: Request<DeleteRecordsRequest>,
+    ) -> RpcResult<DeleteRecordsResponse> {
         let (caller, request) = split(request);
         let deleted = async {
             let replicas = caller.replicas(AclOperation::Delete, convert::topic_ref(&request.topic_id)?)?;
             let log_start = replicas.delete_records(request.partition, request.before_offset).await?;
             Ok(DeleteRecordsResponse { error: None, log_start_offset: log_start.0 })
         };
-        self.answer(deleted.await)
+        self.respond(deleted.await)
     }
 
-    async fn metadata(&self, request: Request<MetadataRequest>) -> Answer<MetadataResponse> {
+    async fn metadata(&self, request: Request<MetadataRequest>) -> RpcResult<MetadataResponse> {
         let (caller, request) = split(request);
         check_listed(request.topics.len(), "topics").map_err(invalid)?;
         if request.allow_auto_create {
@@ -223,7 +229,7 @@ impl Strandline for GrpcFront {
         Ok(Response::new(metadata::metadata(&caller, &request)))
     }
 
-    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Answer<CreateTopicResponse> {
+    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> RpcResult<CreateTopicResponse> {
         let (caller, request) = split(request);
         let new = NewTopic {
             name: request.name,
@@ -233,7 +239,7 @@ impl Strandline for GrpcFront {
             configs: request.configs.into_iter().collect(),
             validate_only: request.validate_only,
         };
-        self.answer(caller.create_topic(new, request.may_grow).await.map(|created| CreateTopicResponse {
+        self.respond(caller.create_topic(new, request.may_grow).await.map(|created| CreateTopicResponse {
             error: None,
             topic_id: convert::topic_id_bytes(created.id),
             partitions: created.partitions,
@@ -241,17 +247,17 @@ impl Strandline for GrpcFront {
         }))
     }
 
-    async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> Answer<AdminResponse> {
+    async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(caller.delete_topic(TopicRef::Name(&request.name)).await.map(drop))
     }
 
-    async fn add_partitions(&self, request: Request<AddPartitionsRequest>) -> Answer<AdminResponse> {
+    async fn add_partitions(&self, request: Request<AddPartitionsRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(caller.add_partitions(&request.name, request.total, None, false).await)
     }
 
-    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> Answer<AdminResponse> {
+    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> RpcResult<AdminResponse> {
         let (caller, AlterTopicRequest { name, set, unset }) = split(request);
         self.done(caller.alter_topic(&name, set.into_iter().collect(), unset, false).await)
     }
@@ -259,14 +265,14 @@ impl Strandline for GrpcFront {
     async fn describe_topic_configs(
         &self,
         request: Request<DescribeTopicConfigsRequest>,
-    ) -> Answer<DescribeTopicConfigsResponse> {
+    ) -> RpcResult<DescribeTopicConfigsResponse> {
         let (caller, request) = split(request);
         let mut values = caller.topic_configs(&request.name);
         // The topic may just have been created through another node.
         if matches!(values, Err(ServeError::UnknownTopic(_))) && self.is_current().await {
             values = caller.topic_configs(&request.name);
         }
-        self.answer(
+        self.respond(
             values.map(|values| DescribeTopicConfigsResponse {
                 error: None,
                 configs: configs::entries(values),
@@ -274,7 +280,7 @@ impl Strandline for GrpcFront {
         )
     }
 
-    async fn elect_leader(&self, request: Request<ElectLeaderRequest>) -> Answer<AdminResponse> {
+    async fn elect_leader(&self, request: Request<ElectLeaderRequest>) -> RpcResult<AdminResponse> {
         let request = request.into_inner();
         let controller = &self.service.controller;
         let elected = match convert::topic_partition(&request.topic_id, request.partition) {
@@ -285,7 +291,7 @@ impl Strandline for GrpcFront {
         self.done(elected)
     }
 
-    async fn reassign(&self, request: Request<ReassignRequest>) -> Answer<AdminResponse> {
+    async fn reassign(&self, request: Request<ReassignRequest>) -> RpcResult<AdminResponse> {
         let request = request.into_inner();
         let ordered = async {
             check_listed(request.replicas.len(), "replicas")?;
@@ -296,8 +302,8 @@ impl Strandline for GrpcFront {
         self.done(ordered.await)
     }
 
-    async fn cluster_status(&self, _: Request<ClusterStatusRequest>) -> Answer<ClusterStatusResponse> {
-        // A node without a majority still answers with what it knows, marked as unconfirmed.
+    async fn cluster_status(&self, _: Request<ClusterStatusRequest>) -> RpcResult<ClusterStatusResponse> {
+        // A node without a majority still responds with its own image, marked as unconfirmed.
         let confirmed = self.is_current().await;
         let image = self.context().image();
         let mut status = metadata::cluster_status(&self.service, &image);
@@ -306,7 +312,7 @@ impl Strandline for GrpcFront {
         Ok(Response::new(status))
     }
 
-    async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> Answer<Self::RemoveNodeStream> {
+    async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> RpcResult<Self::RemoveNodeStream> {
         let id = BrokerId(request.into_inner().id);
         let progress = operations::remove_node(self.service.controller.clone(), self.context().clone(), id);
         Ok(Response::new(progress))
@@ -315,7 +321,7 @@ impl Strandline for GrpcFront {
     async fn transfer_leadership(
         &self,
         request: Request<TransferLeadershipRequest>,
-    ) -> Answer<AdminResponse> {
+    ) -> RpcResult<AdminResponse> {
         let to = Some(request.into_inner().to).filter(|to| *to != 0);
         if !self.context().raft.is_leader() {
             let leader = self.context().raft.leader();
@@ -324,23 +330,23 @@ impl Strandline for GrpcFront {
         self.done(self.context().transfer_metadata_leadership(to).await)
     }
 
-    async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<UpgradeResponse> {
-        self.answer(self.raise_version(request.into_inner().dry_run).await)
+    async fn upgrade(&self, request: Request<UpgradeRequest>) -> RpcResult<UpgradeResponse> {
+        self.respond(self.raise_version(request.into_inner().dry_run).await)
     }
 
     async fn restore_records(
         &self,
         request: Request<RestoreRecordsRequest>,
-    ) -> Answer<RestoreRecordsResponse> {
+    ) -> RpcResult<RestoreRecordsResponse> {
         let (caller, request) = split(request);
         self.done(restore::records(&caller, request).await)
     }
 
-    async fn describe_quotas(&self, _: Request<DescribeQuotasRequest>) -> Answer<DescribeQuotasResponse> {
-        self.answer(restore::list_quotas(&self.service).await)
+    async fn describe_quotas(&self, _: Request<DescribeQuotasRequest>) -> RpcResult<DescribeQuotasResponse> {
+        self.respond(restore::list_quotas(&self.service).await)
     }
 
-    async fn alter_quota(&self, request: Request<AlterQuotaRequest>) -> Answer<AdminResponse> {
+    async fn alter_quota(&self, request: Request<AlterQuotaRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(restore::alter_quota(&caller, request).await)
     }
@@ -348,12 +354,12 @@ impl Strandline for GrpcFront {
     async fn find_coordinator(
         &self,
         request: Request<FindCoordinatorRequest>,
-    ) -> Answer<FindCoordinatorResponse> {
+    ) -> RpcResult<FindCoordinatorResponse> {
         let (caller, request) = split(request);
-        self.answer(groups::find_coordinator(&caller, &request.group))
+        self.respond(groups::find_coordinator(&caller, &request.group))
     }
 
-    async fn join_group(&self, request: Request<JoinGroupRequest>) -> Answer<JoinGroupResponse> {
+    async fn join_group(&self, request: Request<JoinGroupRequest>) -> RpcResult<JoinGroupResponse> {
         let host = request.extensions().get::<Remote>().map(|remote| remote.address.clone());
         let (caller, request) = split(request);
         let joined = groups::join(&caller, &request, host.unwrap_or_default()).await;
@@ -365,49 +371,52 @@ impl Strandline for GrpcFront {
         Ok(Response::new(JoinGroupResponse { member_id, ..self.reply(joined) }))
     }
 
-    async fn sync_group(&self, request: Request<SyncGroupRequest>) -> Answer<SyncGroupResponse> {
+    async fn sync_group(&self, request: Request<SyncGroupRequest>) -> RpcResult<SyncGroupResponse> {
         let (caller, request) = split(request);
-        self.answer(groups::sync(&caller, request).await)
+        self.respond(groups::sync(&caller, request).await)
     }
 
-    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
+    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> RpcResult<HeartbeatResponse> {
         let (caller, request) = split(request);
         let instance = groups::instance(&request.instance_id);
         self.done(caller.heartbeat(&request.group, &request.member_id, instance, request.generation))
     }
 
-    async fn leave_group(&self, request: Request<LeaveGroupRequest>) -> Answer<LeaveGroupResponse> {
+    async fn leave_group(&self, request: Request<LeaveGroupRequest>) -> RpcResult<LeaveGroupResponse> {
         let (caller, request) = split(request);
         let member = (&*request.member_id, groups::instance(&request.instance_id));
         self.done(caller.leave_group(&request.group, [member]).and_then(|mut left| left.remove(0)))
     }
 
-    async fn offset_commit(&self, request: Request<OffsetCommitRequest>) -> Answer<OffsetCommitResponse> {
+    async fn offset_commit(&self, request: Request<OffsetCommitRequest>) -> RpcResult<OffsetCommitResponse> {
         let (caller, request) = split(request);
-        self.answer(groups::commit(&caller, request).await)
+        self.respond(groups::commit(&caller, request).await)
     }
 
-    async fn offset_fetch(&self, request: Request<OffsetFetchRequest>) -> Answer<OffsetFetchResponse> {
+    async fn offset_fetch(&self, request: Request<OffsetFetchRequest>) -> RpcResult<OffsetFetchResponse> {
         let (caller, request) = split(request);
-        self.answer(groups::committed(&caller, request).await)
+        self.respond(groups::committed(&caller, request).await)
     }
 
-    async fn list_groups(&self, request: Request<ListGroupsRequest>) -> Answer<ListGroupsResponse> {
-        self.answer(groups::list(&split(request).0).await)
+    async fn list_groups(&self, request: Request<ListGroupsRequest>) -> RpcResult<ListGroupsResponse> {
+        self.respond(groups::list(&split(request).0).await)
     }
 
-    async fn describe_group(&self, request: Request<DescribeGroupRequest>) -> Answer<DescribeGroupResponse> {
+    async fn describe_group(
+        &self,
+        request: Request<DescribeGroupRequest>,
+    ) -> RpcResult<DescribeGroupResponse> {
         let (caller, DescribeGroupRequest { group }) = split(request);
         let described = self.reply(groups::describe(&caller, &group).await);
         Ok(Response::new(DescribeGroupResponse { group, ..described }))
     }
 
-    async fn delete_group(&self, request: Request<DeleteGroupRequest>) -> Answer<AdminResponse> {
+    async fn delete_group(&self, request: Request<DeleteGroupRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(caller.delete_group(&request.group).await)
     }
 
-    async fn delete_offsets(&self, request: Request<DeleteOffsetsRequest>) -> Answer<AdminResponse> {
+    async fn delete_offsets(&self, request: Request<DeleteOffsetsRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(groups::delete_offsets(&caller, request).await)
     }

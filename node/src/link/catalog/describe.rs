@@ -16,8 +16,8 @@ use kafka_protocol::messages::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::access::numbers;
-use strandline_core::link::catalog::PlaceThere;
-use strandline_core::link::catalog::settings::SettingsThere;
+use strandline_core::link::catalog::RemoteLinkState;
+use strandline_core::link::catalog::settings::RemoteSettings;
 use strandline_kafka::acl::{ANY, DENY};
 use strandline_kafka::requests::text;
 use strandline_metadata::access::{UserCredentials, check_reach, is_reserved};
@@ -35,16 +35,16 @@ const DEFAULT_SOURCE: i8 = 5;
 /// Most topics in one request for settings. Each takes about 2 KiB of the response.
 const TOPICS_PER_REQUEST: usize = 500;
 
-/// A topic's settings there.
+/// A topic's remote settings.
 #[derive(Clone, Debug)]
-pub struct Described {
-    pub settings: SettingsThere,
+pub struct DescribedTopic {
+    pub settings: RemoteSettings,
     /// `None` unless the other cluster is a Strandline cluster that knows links.
-    pub place: Option<PlaceThere>,
+    pub place: Option<RemoteLinkState>,
 }
 
 /// The settings of topics, or the reason why they are unknown.
-pub type DescribedTopics = BTreeMap<String, Result<Described, RemoteError>>;
+pub type DescribedTopics = BTreeMap<String, Result<DescribedTopic, RemoteError>>;
 
 /// Returns the settings of these topics.
 pub async fn topics(
@@ -77,7 +77,7 @@ pub(super) async fn topics_at(
             let place = result.unknown_tagged_fields.get(&TAG).map(|place| tags::decode_place(place));
             let settings =
                 settings_of(result).map(|settings| settings.for_version(context.image().metadata_version));
-            let one = settings.map(|settings| Described { settings, place });
+            let one = settings.map(|settings| DescribedTopic { settings, place });
             described.insert(result.resource_name.to_string(), one);
         }
     }
@@ -85,10 +85,10 @@ pub(super) async fn topics_at(
 }
 
 /// Returns the configuration of a broker.
-pub async fn broker(remote: &Remote, id: i32) -> Result<SettingsThere, RemoteError> {
+pub async fn broker(remote: &Remote, id: i32) -> Result<RemoteSettings, RemoteError> {
     let request = DescribeConfigsRequest::default().with_resources(vec![resource(BROKER, &id.to_string())]);
     let response = remote.call(Target::Broker(id), 1..=4, &request).await?;
-    response.results.first().map_or(Ok(SettingsThere::default()), settings_of)
+    response.results.first().map_or(Ok(RemoteSettings::default()), settings_of)
 }
 
 /// Asks for all settings of one resource.
@@ -98,9 +98,9 @@ pub fn resource(kind: i8, name: &str) -> DescribeConfigsResource {
 }
 
 /// Reads the settings of one resource.
-pub fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, RemoteError> {
+pub fn settings_of(result: &DescribeConfigsResult) -> Result<RemoteSettings, RemoteError> {
     RemoteError::check(result.error_code)?;
-    let mut settings = SettingsThere::default();
+    let mut settings = RemoteSettings::default();
     for config in &result.configs {
         let Some(value) = &config.value else { continue };
         settings.values.insert(config.name.to_string(), value.to_string());
@@ -115,7 +115,7 @@ pub fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, Remo
 }
 
 /// Like [`settings_of`], for a group. Strandline shows no keys to a user who may describe only the cluster's.
-pub fn group_settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, RemoteError> {
+pub fn group_settings_of(result: &DescribeConfigsResult) -> Result<RemoteSettings, RemoteError> {
     let settings = settings_of(result)?;
     if result.configs.is_empty() {
         return Err(RemoteError::Code(ResponseError::GroupAuthorizationFailed));
@@ -123,13 +123,13 @@ pub fn group_settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere
     Ok(settings)
 }
 
-/// The access rules there.
+/// The remote access rules.
 #[derive(Debug, Default)]
 pub struct Rules {
     pub usable: BTreeSet<Acl>,
     /// Descriptions of the rules that this cluster cannot have, each with whether it denies.
     pub unusable: Vec<(String, bool)>,
-    /// Those of them that deny an operation on a resource that can exist here.
+    /// Those of them that deny an operation on a resource that can exist locally.
     pub denials: Vec<Acl>,
 }
 
@@ -195,7 +195,7 @@ pub(super) fn is_usable(rule: &Acl) -> bool {
     rule.check().is_ok() && check_reach(rule).is_ok()
 }
 
-/// The quotas there.
+/// The remote quotas.
 #[derive(Debug, Default)]
 pub struct Quotas {
     pub byte_rates: BTreeMap<QuotaEntity, QuotaValues>,
@@ -240,12 +240,12 @@ fn entity_of(parts: &[EntityData]) -> Option<QuotaEntity> {
     quotas::check(&entity, &BTreeMap::new()).is_ok().then_some(entity)
 }
 
-/// Returns the SCRAM users. Their credentials are empty unless `with_keys` is set and a Strandline cluster answers.
+/// Returns the SCRAM users. Their credentials are empty unless `with_keys` is set and a Strandline cluster responds.
 pub async fn users(
     remote: &Remote,
     with_keys: bool,
 ) -> Result<BTreeMap<Arc<str>, UserCredentials>, RemoteError> {
-    // An empty list means all users too. With null, Kafka 4.4 leaves a denied request unanswered.
+    // An empty list means all users too. With null, Kafka 4.4 does not respond to a denied request.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
     let request = if with_keys { request.with_unknown_tagged_field(TAG, Bytes::new()) } else { request };
     let response = remote.call(Target::Any, 0..=0, &request).await?;

@@ -1,26 +1,26 @@
 //! Copies and compares the settings of topics. They follow each topic's own direction.
 
-use super::walk::{Differing, Task, Walk};
-use super::{Failure, deletes, describe, some_of};
+use super::walk::{DifferingNames, Walk, WalkMode};
+use super::{Failure, describe, hold_deletes, some_of};
 use crate::error::ServeError;
 use crate::link::remote::Target;
 use std::collections::BTreeSet;
-use strandline_core::link::catalog::PlaceThere;
+use strandline_core::link::catalog::RemoteLinkState;
 use strandline_metadata::configs::DELIVERY_DELAY_MAX_MS;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
 use strandline_metadata::{Command, Rejection, Topic};
 
-pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
+pub(super) async fn visit(walk: &mut Walk<'_>) -> DifferingNames {
     let round = &walk.round;
-    let compares = walk.task == Task::Compare;
+    let compares = walk.task == WalkMode::Compare;
     let image = &*round.image;
     let defaults = &round.context.topic_defaults(&round.image);
-    let there = round.remote.metadata(None).await?;
+    let remote_metadata = round.remote.metadata(None).await?;
     let named = walk.topics.iter().map(String::as_str).collect::<BTreeSet<_>>();
     let is_wanted = |topic: &Topic, linked: &LinkedTopic| {
         let has_counterpart =
-            there.topics.get(&*topic.name).is_some_and(|there| match linked.state.pulls() {
-                true => there.id == linked.remote_id,
+            remote_metadata.topics.get(&*topic.name).is_some_and(|remote_topic| match linked.state.pulls() {
+                true => remote_topic.id == linked.remote_id,
                 false => compares && round.link.kind == LinkKind::Strandline,
             });
         has_counterpart && !linked.is_stopped() && (named.is_empty() || named.contains(&*topic.name))
@@ -28,13 +28,13 @@ pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
     let topics: Vec<_> = round.topics().filter(|(topic, linked)| is_wanted(topic, linked)).collect();
     let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
     // That node is known to have the newest changes.
-    let target = walk.there.as_ref().map_or(Target::Any, |side| Target::Broker(side.node));
+    let target = walk.remote.as_ref().map_or(Target::Any, |side| Target::Broker(side.node));
     let described =
         &*walk.settings.insert(describe::topics_at(round.context, &round.remote, target, &names).await?);
 
     // A hold may have begun or ended while the settings were read.
-    let mut held = deletes::held(image, &round.link);
-    held.extend(deletes::held(&round.context.image(), &round.link));
+    let mut held = hold_deletes::held(image, &round.link);
+    held.extend(hold_deletes::held(&round.context.image(), &round.link));
     let mut differing = Vec::new();
     let mut partial = Vec::new();
     let mut outcome = Ok::<(), Failure>(());
@@ -50,7 +50,7 @@ pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
         let item = |key: &str| format!("{key} of topic '{}'", topic.name);
         let inherited = image.inherited_configs.get(&topic.id);
         if !linked.state.pulls() {
-            if place == Some(PlaceThere::NoOrigin) {
+            if place == Some(RemoteLinkState::NoOrigin) {
                 differing.extend(settings.lacking(&topic.configs, inherited).iter().map(|key| item(key)));
             }
             continue;

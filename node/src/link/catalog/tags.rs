@@ -11,14 +11,14 @@
 //! A topic's place says whether it is open, so that a primary never restores a deleted topic from its own mirror.
 
 use bytes::Bytes;
-use strandline_core::link::catalog::PlaceThere;
+use strandline_core::link::catalog::RemoteLinkState;
 use strandline_metadata::links::LinkState;
 use strandline_metadata::{Image, ScramCredential};
 
 /// The number of all these fields. Kafka counts its own from 0.
 pub const TAG: i32 = 21_332;
 
-/// The number of the registry's mark, and of the questions and answers of [`peer`](super::peer).
+/// The number of the registry's mark, and of the requests and responses of [`peer`](super::peer).
 pub const STATE_TAG: i32 = 21_340;
 
 /// Returns the registry's mark, unless it has no schemas. A new id raises the sum, and an imported one the count.
@@ -40,11 +40,11 @@ pub fn encode_place(image: &Image, asker: &[u8], topic: &str) -> Bytes {
     })
 }
 
-pub fn decode_place(bytes: &[u8]) -> PlaceThere {
+pub fn decode_place(bytes: &[u8]) -> RemoteLinkState {
     match bytes.first() {
-        Some(1) => PlaceThere::Open,
-        Some(2) => PlaceThere::Returning,
-        _ => PlaceThere::NoOrigin,
+        Some(1) => RemoteLinkState::Open,
+        Some(2) => RemoteLinkState::Returning,
+        _ => RemoteLinkState::NoOrigin,
     }
 }
 

@@ -12,9 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::placement;
-use strandline_core::link::catalog::settings::SettingsThere;
-use strandline_core::link::catalog::{self as decide, Following, Joining, PlaceThere, TopicThere};
-use strandline_core::link::push::created_here;
+use strandline_core::link::catalog::settings::RemoteSettings;
+use strandline_core::link::catalog::{
+    self as decide, LinkedTopicStep, NewTopicStep, RemoteLinkState, RemoteTopic,
+};
+use strandline_core::link::push::created_locally;
 use strandline_metadata::links::{LinkKind, LinkState, LinkTopicChange, LinkedTopic};
 use strandline_metadata::machine::MAX_REPLICAS;
 use strandline_metadata::{Command, Topic};
@@ -25,14 +27,14 @@ use tokio::time::Instant;
 const PARTITIONS_PER_COMMAND: usize = 10_000;
 /// Most brokers that are asked to confirm that a topic is gone.
 const WITNESSES_MAX: usize = 5;
-/// Time for which a topic must be missing there before it is deleted here.
+/// Time for which a topic must be missing remotely before it is deleted locally.
 const DELETE_AFTER: Duration = Duration::from_secs(10);
 
 /// The copies that are about to be deleted, each with the time since which every round has confirmed that.
-pub type Missing = BTreeMap<TopicId, Instant>;
+pub type MissingTopics = BTreeMap<TopicId, Instant>;
 
-fn view(topic: &remote::Topic) -> TopicThere {
-    TopicThere { id: topic.id, partitions: topic.partitions.len() }
+fn view(topic: &remote::Topic) -> RemoteTopic {
+    RemoteTopic { id: topic.id, partitions: topic.partitions.len() }
 }
 
 /// The number of replicas for the copy of a topic. A partition that is being moved has more for the time being.
@@ -60,32 +62,38 @@ impl Round<'_> {
         &self,
         id: Option<TopicId>,
         count: usize,
-        there: &remote::Topic,
+        remote_topic: &remote::Topic,
     ) -> Result<Vec<Vec<BrokerId>>, Failure> {
         // The newest image has the topics that this round has created, so that they spread over the nodes.
         let image = self.context.image();
         let count = count.min(PARTITIONS_PER_COMMAND);
         let config = Settings::of(&image, self.context.id).over(&self.context.config);
-        let placed =
-            placement::place(&image, id, count, replicas_of(there, &config), self.context.random_u64());
+        let placed = placement::place(
+            &image,
+            id,
+            count,
+            replicas_of(remote_topic, &config),
+            self.context.random_u64(),
+        );
         placed.map_err(|error| ServeError::ClusterNotReady(error.to_string()).into())
     }
 }
 
-/// Lets the linked topics follow those there. One that fails does not hold up the others.
+/// Lets the linked topics follow the remote ones. One that fails does not hold up the others.
 pub(super) async fn follow(
     round: &Round<'_>,
-    there: &Metadata,
-    missing: &mut Missing,
+    remote_metadata: &Metadata,
+    missing: &mut MissingTopics,
 ) -> Result<(), Failure> {
     let link = &*round.link;
     let watched = round.topics().filter(|(topic, linked)| decide::is_watched(&round.image, topic, linked));
-    let watched: Vec<_> = watched.filter(|(topic, _)| !there.failed.contains_key(&*topic.name)).collect();
-    let seen = |topic: &Topic| there.topics.get(&*topic.name).map(view);
+    let watched: Vec<_> =
+        watched.filter(|(topic, _)| !remote_metadata.failed.contains_key(&*topic.name)).collect();
+    let seen = |topic: &Topic| remote_metadata.topics.get(&*topic.name).map(view);
     let doubtful =
         watched.iter().filter(|(topic, linked)| decide::needs_confirmation(link, topic, linked, seen(topic)));
     let doubtful: Vec<&str> = doubtful.map(|(topic, _)| &*topic.name).collect();
-    let witnesses = ask_witnesses(round, there, &doubtful).await;
+    let witnesses = ask_witnesses(round, remote_metadata, &doubtful).await;
 
     let before = std::mem::take(missing);
     let mut outcome = Ok(());
@@ -103,27 +111,31 @@ pub(super) async fn follow(
         if decide::needs_confirmation(link, topic, linked, seen) && !is_confirmed {
             continue;
         }
-        if step == Following::Delete {
+        if step == LinkedTopicStep::Delete {
             let since = before.get(&topic.id).copied().unwrap_or_else(Instant::now);
             missing.insert(topic.id, since);
             if since.elapsed() < DELETE_AFTER {
                 continue;
             }
         }
-        outcome = outcome.and(take_step(round, topic, linked, step, there).await);
+        outcome = outcome.and(take_step(round, topic, linked, step, remote_metadata).await);
     }
     outcome
 }
 
 /// Asks several brokers for topics by name. Unlike a list of all topics, that tells a missing topic from one that the
-/// link's user may not see. Returns nothing unless most of them answer: one that is cut off may never have heard of a
+/// link's user may not see. Returns nothing unless most of them respond: one that is cut off may never have heard of a
 /// topic.
-pub(super) async fn ask_witnesses(round: &Round<'_>, there: &Metadata, names: &[&str]) -> Vec<Metadata> {
+pub(super) async fn ask_witnesses(
+    round: &Round<'_>,
+    remote_metadata: &Metadata,
+    names: &[&str],
+) -> Vec<Metadata> {
     if names.is_empty() {
         return Vec::new();
     }
     let mut calls = Vec::new();
-    for broker in there.brokers.keys().take(WITNESSES_MAX) {
+    for broker in remote_metadata.brokers.keys().take(WITNESSES_MAX) {
         calls.push(round.remote.metadata_from(*broker, Some(names)));
     }
     let asked = calls.len();
@@ -136,29 +148,29 @@ async fn take_step(
     round: &Round<'_>,
     topic: &Topic,
     linked: &LinkedTopic,
-    step: Following,
-    there: &Metadata,
+    step: LinkedTopicStep,
+    remote_metadata: &Metadata,
 ) -> Result<(), Failure> {
     let link = &round.link.name;
     let name = &topic.name;
     match step {
-        Following::Grow(total) => {
-            let Some(there) = there.topics.get(&**name) else { return Ok(()) };
-            let assignments = round.place(Some(topic.id), total - topic.partitions as usize, there)?;
+        LinkedTopicStep::Grow(total) => {
+            let Some(remote_topic) = remote_metadata.topics.get(&**name) else { return Ok(()) };
+            let assignments = round.place(Some(topic.id), total - topic.partitions as usize, remote_topic)?;
             let expected = topic.partitions;
             round.propose(Command::AddLinkedPartitions { topic: topic.id, expected, assignments }).await?;
         }
-        Following::Mark(mark) => {
+        LinkedTopicStep::Mark(mark) => {
             round.set_topic(topic.id, LinkedTopic { mark: mark.clone(), ..linked.clone() }).await?;
             match mark {
                 Some(mark) => tracing::warn!(%link, topic = %name, "copying has stopped: {mark}"),
                 None => tracing::info!(%link, topic = %name, "the topic is back on the other cluster"),
             }
         }
-        Following::LearnId(id) => {
+        LinkedTopicStep::LearnId(id) => {
             round.set_topic(topic.id, LinkedTopic { remote_id: Some(id), ..linked.clone() }).await?;
         }
-        Following::Delete => {
+        LinkedTopicStep::Delete => {
             let topics = BTreeSet::from([topic.id]);
             round.propose(Command::DeleteLinkedTopics { topics, seen: round.image.index }).await?;
             tracing::warn!(%link, topic = %name, "deleted the topic, because it was deleted on the other cluster");
@@ -167,15 +179,18 @@ async fn take_step(
     Ok(())
 }
 
-/// Brings the selected topics there into the link.
-pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
+/// Brings the selected remote topics into the link.
+pub(super) async fn join(round: &Round<'_>, remote_metadata: &Metadata) -> Result<(), Failure> {
     let image = &*round.image;
     let link = &*round.link;
     let is_linked = |name: &str| {
         let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
         linked.is_some_and(|linked| linked.link == link.name)
     };
-    let new = there.topics.iter().filter(|(name, topic)| !topic.is_internal && decide::selects(link, name));
+    let new = remote_metadata
+        .topics
+        .iter()
+        .filter(|(name, topic)| !topic.is_internal && decide::selects(link, name));
     let (deleted, new): (Vec<_>, Vec<_>) = new
         .filter(|(name, _)| !is_linked(name))
         .partition(|(name, topic)| image.links.is_deleted_here(&link.name, name, topic.id));
@@ -188,7 +203,7 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
     let mut denied = Vec::new();
     let mut outcome = Ok(());
     for (name, described) in describe::topics(round.context, &round.remote, &new).await? {
-        let Some(topic) = there.topics.get(&name) else { continue };
+        let Some(topic) = remote_metadata.topics.get(&name) else { continue };
         let described = match described {
             Ok(described) => described,
             Err(error) if error.is_denied() => {
@@ -211,14 +226,16 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
             }
         };
         let joined = match decide::join(&name, image.topic_by_name(&name).is_some(), place) {
-            Joining::Create => create(round, &name, topic, &described.settings).await,
-            // The way back has created it there.
-            Joining::Conflict if created_here(image, link).any(|topic| *topic.name == *name) => continue,
-            Joining::Conflict => {
+            NewTopicStep::Create => create(round, &name, topic, &described.settings).await,
+            // Reverse replication has created the remote topic.
+            NewTopicStep::Conflict if created_locally(image, link).any(|topic| *topic.name == *name) => {
+                continue;
+            }
+            NewTopicStep::Conflict => {
                 conflicts.push(name);
                 continue;
             }
-            Joining::Ignore => continue,
+            NewTopicStep::Ignore => continue,
         };
         match joined {
             // Each further proposal would wait for its deadline.
@@ -241,11 +258,11 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
 async fn create(
     round: &Round<'_>,
     name: &str,
-    there: &remote::Topic,
-    settings: &SettingsThere,
+    remote_topic: &remote::Topic,
+    settings: &RemoteSettings,
 ) -> Result<(), Failure> {
     let context = round.context;
-    let assignments = round.place(None, there.partitions.len(), there)?;
+    let assignments = round.place(None, remote_topic.partitions.len(), remote_topic)?;
     let defaults = context.topic_defaults(&round.image);
     let wanted = settings.for_new_copy(&defaults, context.can_tier(&round.image)).configs;
     let config = Settings::of(&round.image, context.id).for_new_topics(&context.config);
@@ -254,12 +271,12 @@ async fn create(
     let inherited: BTreeSet<_> = configs.keys().cloned().collect();
     configs.extend(wanted);
     let id = TopicId(context.fresh_uuid());
-    let now_ms = context.env.wall_clock_ms();
+    let wall_ms = context.env.wall_clock_ms();
     // The last value of a key counts whatever its age.
     let since_ms = round.link.since_ms.filter(|_| !settings.is_compacted());
     let linked = Box::new(LinkedTopic {
         since_ms,
-        ..LinkedTopic::new(&round.link, there.id, LinkState::Copying, now_ms)
+        ..LinkedTopic::new(&round.link, remote_topic.id, LinkState::Copying, wall_ms)
     });
     let seen = round.image.index;
     round
@@ -268,7 +285,7 @@ async fn create(
             name: name.into(),
             assignments,
             configs,
-            now_ms,
+            now_ms: wall_ms,
             linked,
             seen,
         })
@@ -276,25 +293,28 @@ async fn create(
     if !inherited.is_empty() {
         round.propose(Command::InheritConfigs { topic: id, keys: inherited }).await?;
     }
-    tracing::info!(link = %round.link.name, topic = name, partitions = there.partitions.len(), "created a copy");
+    tracing::info!(link = %round.link.name, topic = name, partitions = remote_topic.partitions.len(), "created a copy");
     Ok(())
 }
 
 /// Reports topics that are open in both of two Strandline clusters, so that neither copies them.
-pub(super) async fn check_one_origin(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
+pub(super) async fn check_one_origin(round: &Round<'_>, remote_metadata: &Metadata) -> Result<(), Failure> {
     if round.link.kind != LinkKind::Strandline {
         return Ok(());
     }
     let open = round.topics().filter(|(_, linked)| linked.state == LinkState::Open);
-    let open: Vec<&str> =
-        open.map(|(topic, _)| &*topic.name).filter(|name| there.topics.contains_key(*name)).collect();
+    let open: Vec<&str> = open
+        .map(|(topic, _)| &*topic.name)
+        .filter(|name| remote_metadata.topics.contains_key(*name))
+        .collect();
     let described = describe::topics(round.context, &round.remote, &open).await?;
-    // A switch may have closed a topic here since the round began.
+    // A switch may have closed a local topic since the round began.
     let image = round.context.image();
     let is_open =
         |name: &str| image.topic_by_name(name).and_then(|t| image.links.state(t.id)) == Some(LinkState::Open);
-    let twice =
-        described.iter().filter(|(_, one)| one.as_ref().is_ok_and(|one| one.place == Some(PlaceThere::Open)));
+    let twice = described
+        .iter()
+        .filter(|(_, one)| one.as_ref().is_ok_and(|one| one.place == Some(RemoteLinkState::Open)));
     let twice: Vec<&String> = twice.map(|(name, _)| name).filter(|name| is_open(name)).collect();
     if twice.is_empty() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The values in force on a Kafka cluster that will act differently here: those of topics, groups and brokers.
+//! The values in force on a Kafka cluster that will act differently on this cluster: those of topics, groups and
+//! brokers.
 //!
 //! Values at Kafka's own defaults are left out, because `ops/docs/develop/kafka.md` has those differences.
 
@@ -10,7 +11,7 @@ use crate::link::catalog::{replicas_of, some_of};
 use crate::link::remote::{RemoteError, Target};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use std::collections::BTreeMap;
-use strandline_core::link::catalog::settings::SettingsThere;
+use strandline_core::link::catalog::settings::RemoteSettings;
 
 /// Most groups in one request for settings.
 const GROUPS_PER_REQUEST: usize = 500;
@@ -49,12 +50,14 @@ impl Survey<'_> {
         let mut found = Differences::new();
         let defaults = self.context.topic_defaults(image);
         for (name, described) in described {
-            let (Ok(described), Some(topic)) = (described, self.there.topics.get(name)) else { continue };
+            let (Ok(described), Some(topic)) = (described, self.remote_metadata.topics.get(name)) else {
+                continue;
+            };
             let replicas = replicas_of(topic, &config);
-            let mut here = defaults.clone();
-            here.extend(config.agreed_topic_defaults(replicas as u32));
-            here.extend(described.settings.for_new_copy(&defaults, self.context.can_tier(image)).configs);
-            for difference in described.settings.differences(&here, replicas, image.metadata_version) {
+            let mut local = defaults.clone();
+            local.extend(config.agreed_topic_defaults(replicas as u32));
+            local.extend(described.settings.for_new_copy(&defaults, self.context.can_tier(image)).configs);
+            for difference in described.settings.differences(&local, replicas, image.metadata_version) {
                 found.entry(difference).or_default().push(name.escape_debug().to_string());
             }
         }
@@ -63,7 +66,7 @@ impl Survey<'_> {
         self.name_values("topic-values", "topics", found, remedy);
     }
 
-    /// Brokers before Kafka 4 have no settings of groups, and answer with an error.
+    /// Brokers before Kafka 4 have no settings of groups, and respond with an error.
     pub(super) async fn judge_group_values(&mut self, groups: &[String]) -> Result<(), RemoteError> {
         let mut found = Differences::new();
         let mut denied = Vec::new();
@@ -72,19 +75,19 @@ impl Survey<'_> {
             let request = DescribeConfigsRequest::default().with_resources(resources);
             for result in self.remote.call(Target::Any, 4..=4, &request).await?.results {
                 let name = result.resource_name.escape_debug().to_string();
-                let there = match describe::settings_of(&result) {
-                    Ok(there) => there,
+                let remote_settings = match describe::settings_of(&result) {
+                    Ok(remote_settings) => remote_settings,
                     Err(error) => {
                         denied.extend(error.is_denied().then_some(name));
                         continue;
                     }
                 };
                 let defaults = self.context.config.consumer_timeouts();
-                for (key, here) in defaults.of_group(&self.image, &result.resource_name).values() {
+                for (key, local) in defaults.of_group(&self.image, &result.resource_name).values() {
                     if let Some(value) =
-                        there.configured_value(key).filter(|value| **value != *here.to_string())
+                        remote_settings.configured_value(key).filter(|value| **value != *local.to_string())
                     {
-                        found.entry(format!("{key}={value} becomes {here}")).or_default().push(name.clone());
+                        found.entry(format!("{key}={value} becomes {local}")).or_default().push(name.clone());
                     }
                 }
             }
@@ -98,18 +101,18 @@ impl Survey<'_> {
         Ok(())
     }
 
-    pub(super) fn judge_broker_values(&mut self, broker: &SettingsThere) {
+    pub(super) fn judge_broker_values(&mut self, broker: &RemoteSettings) {
         let config = self.config_in_force();
         for name in OF_BROKERS {
             let Some(value) = broker.configured_value(name) else { continue };
             let (effect, remedy) =
                 match (key(name).map(|key| key.get(&config)), without_equivalent(name, value)) {
-                    (Some(here), _) if here == value => continue,
-                    (Some(here), _) if here.is_empty() => {
+                    (Some(local), _) if local == value => continue,
+                    (Some(local), _) if local.is_empty() => {
                         ("is not set here".to_owned(), "set it on the nodes here")
                     }
-                    (Some(here), _) => {
-                        (format!("is {here} here"), "if applications depend on it, set it on the nodes here")
+                    (Some(local), _) => {
+                        (format!("is {local} here"), "if applications depend on it, set it on the nodes here")
                     }
                     (None, Some(WithoutEquivalent::NotSupported(advice))) => {
                         ("has no equivalent here".to_owned(), advice)

@@ -1,30 +1,30 @@
 //! Compares the topics of both clusters and their numbers of partitions, and names the stored losses.
 
-use super::{Kind, LinkLack, Sides, lasting, passing, unknown};
+use super::{Kind, LinkLack, TopicListings, lasting, passing, unknown};
 use crate::link::catalog::{describe, selects};
 use crate::link::losses;
 use crate::link::remote::{self, RemoteError};
 use kafka_protocol::error::ResponseError::UnknownTopicOrPartition;
-use strandline_core::link::catalog::{PlaceThere, is_on_every_cluster};
-use strandline_core::link::push::only_here;
+use strandline_core::link::catalog::{RemoteLinkState, is_on_every_cluster};
+use strandline_core::link::push::local_only;
 use strandline_metadata::Topic;
 use strandline_metadata::links::{LinkKind, LinkRole, LinkedTopic, TopicMark};
 
-impl Sides<'_> {
-    /// The selected topics there that have no copy here.
+impl TopicListings<'_> {
+    /// The selected remote topics that have no local copy.
     pub(super) async fn left_out(&self) -> Result<Vec<LinkLack>, RemoteError> {
         let image = self.image;
         let link = self.link;
         let mut found = Vec::new();
         let mut names = Vec::new();
-        for (name, code) in &self.there.failed {
+        for (name, code) in &self.remote_metadata.failed {
             if *code != UnknownTopicOrPartition && self.is_outside(name) {
                 let error = RemoteError::Code(*code);
                 let lack = lasting(Kind::Topic, name, format!("topic '{name}' is not copied: {error}"));
                 found.push(LinkLack { may_pass: error.is_transient(), ..lack });
             }
         }
-        for (name, topic) in &self.there.topics {
+        for (name, topic) in &self.remote_metadata.topics {
             if topic.is_internal || !self.is_outside(name) {
                 continue;
             }
@@ -40,7 +40,7 @@ impl Sides<'_> {
         for name in names {
             let (why, may_pass) = match (described.get(name), image.topic_by_name(name)) {
                 (Some(Ok(it)), _)
-                    if link.kind == LinkKind::Strandline && it.place == Some(PlaceThere::NoOrigin) =>
+                    if link.kind == LinkKind::Strandline && it.place == Some(RemoteLinkState::NoOrigin) =>
                 {
                     continue;
                 }
@@ -62,12 +62,12 @@ impl Sides<'_> {
         Ok(found)
     }
 
-    /// The topics here that should have a copy there, and are not in the link.
-    pub(super) fn only_here(&self) -> Vec<LinkLack> {
+    /// The local topics that should have a remote copy, and are not in the link.
+    pub(super) fn local_only(&self) -> Vec<LinkLack> {
         let image = self.image;
         let link = self.link;
         let topics: Vec<_> = match link.kind {
-            LinkKind::Kafka => only_here(image, link).collect(),
+            LinkKind::Kafka => local_only(image, link).collect(),
             _ if image.links.role(&link.name) == Some(LinkRole::Primary) => image.topics.values().collect(),
             _ => Vec::new(),
         };
@@ -86,19 +86,19 @@ impl Sides<'_> {
         self.is_asked(name) && selects(self.link, name) && linked.is_none_or(|it| it.link != self.link.name)
     }
 
-    /// The topics of the link that are gone there, have stopped, or have another number of partitions.
+    /// The topics of the link that are gone remotely, have stopped, or have another number of partitions.
     pub(super) fn unequal_topics(&self) -> Vec<LinkLack> {
         self.members().into_iter().filter_map(|(topic, linked)| self.compare_topic(topic, linked)).collect()
     }
 
     fn compare_topic(&self, topic: &Topic, linked: &LinkedTopic) -> Option<LinkLack> {
         let name = &*topic.name;
-        let goes_there = self.goes_there(topic, linked);
-        if !self.there.topics.contains_key(name) {
+        let is_sent_to_remote = self.is_sent_to_remote(topic, linked);
+        if !self.remote_metadata.topics.contains_key(name) {
             return Some(
-                match self.there.failed.get(name).filter(|code| **code != UnknownTopicOrPartition) {
+                match self.remote_metadata.failed.get(name).filter(|code| **code != UnknownTopicOrPartition) {
                     Some(code) => unknown(&format!("topic '{name}'"), RemoteError::Code(*code)),
-                    None if goes_there && linked.mark != Some(TopicMark::Deleted) => {
+                    None if is_sent_to_remote && linked.mark != Some(TopicMark::Deleted) => {
                         let message = format!("topic '{name}' does not exist on the other cluster");
                         LinkLack { there: true, ..passing(Kind::Topic, name, message) }
                     }
@@ -108,37 +108,42 @@ impl Sides<'_> {
                         );
                         LinkLack {
                             there: true,
-                            ..lasting(if goes_there { Kind::Topic } else { Kind::Deleted }, name, message)
+                            ..lasting(
+                                if is_sent_to_remote { Kind::Topic } else { Kind::Deleted },
+                                name,
+                                message,
+                            )
                         }
                     }
                 },
             );
         }
-        let Some(there) = self.counterpart(topic, linked) else {
+        let Some(remote_topic) = self.counterpart(topic, linked) else {
             let mark = linked.mark.clone().filter(|_| linked.is_stopped()).unwrap_or(TopicMark::Recreated);
             return Some(lasting(Kind::Stopped, name, format!("topic '{name}' has stopped: {mark}")));
         };
         let own = topic.partitions as usize;
-        let other = there.partitions.len();
+        let other = remote_topic.partitions.len();
         let counts = format!("the number of partitions of topic '{name}' is {own} here and {other} there");
         if own < other && !linked.state.pulls() && self.link.kind == LinkKind::Kafka {
             let remedy = "add the others here, then run `strandline migrate strays --add`";
             return Some(lasting(Kind::Partitions, name, format!("{counts}; {remedy}")));
         }
-        (own < other || own > other && goes_there)
+        (own < other || own > other && is_sent_to_remote)
             .then(|| LinkLack { there: own > other, ..passing(Kind::Partitions, name, counts) })
     }
 
-    /// The topic there, unless the link has stopped it or it is another one of the same name.
+    /// The remote topic, unless the link has stopped it or it is another one of the same name.
     pub(super) fn counterpart(&self, topic: &Topic, linked: &LinkedTopic) -> Option<&remote::Topic> {
-        let there = self.there.topics.get(&*topic.name).filter(|_| !linked.is_stopped())?;
+        let remote_topic = self.remote_metadata.topics.get(&*topic.name).filter(|_| !linked.is_stopped())?;
         // A mirror may make its copy anew.
         let is_copy = self.link.kind == LinkKind::Strandline && !linked.state.pulls();
-        (is_copy || there.id.zip(linked.remote_id).is_none_or(|(id, known)| id == known)).then_some(there)
+        (is_copy || remote_topic.id.zip(linked.remote_id).is_none_or(|(id, known)| id == known))
+            .then_some(remote_topic)
     }
 
-    /// Whether the other cluster should get the records that are written here.
-    pub(super) fn goes_there(&self, topic: &Topic, linked: &LinkedTopic) -> bool {
+    /// Whether the other cluster should get the records that are written locally.
+    pub(super) fn is_sent_to_remote(&self, topic: &Topic, linked: &LinkedTopic) -> bool {
         !linked.state.pulls() && (self.link.kind == LinkKind::Strandline || self.image.links.pushes(topic.id))
     }
 
@@ -157,9 +162,9 @@ impl Sides<'_> {
                     format!("topic '{name}': {mark}; {again}{accept}"),
                 ));
             }
-            for (there, text) in missed.get(&topic.id).into_iter().flatten() {
+            for (is_remote, text) in missed.get(&topic.id).into_iter().flatten() {
                 let lack = lasting(Kind::Missed, name, format!("topic '{name}': {text}; {accept}"));
-                found.push(LinkLack { there: *there, ..lack });
+                found.push(LinkLack { there: *is_remote, ..lack });
             }
         }
         found

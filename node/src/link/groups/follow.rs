@@ -1,12 +1,12 @@
 //! The task that keeps the offsets of the groups that this node coordinates equal on both sides of one link.
 
-use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal, in_time};
-use super::gate::Gate;
+use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, SyncError, in_time};
+use super::gate::OffsetGate;
 use super::remote_offsets::{has_copies, named_groups};
-use super::there;
+use super::requests;
 use crate::link::Links;
-use crate::link::board::GroupProgress;
 use crate::link::remote::Target;
+use crate::link::tracker::GroupProgress;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,59 +19,63 @@ use tokio::time::{Instant, sleep_until};
 /// Interval between two rounds over all groups, and the shortest pause after a long round.
 const ROUND: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// Interval at which the groups there are listed, and their members counted.
+/// Interval at which the remote groups are listed, and their members counted.
 const COUNT_INTERVAL_MS: u64 = 5_000;
-/// Key of this task's problem on the board.
+/// Key of this task's problem in the tracker.
 const PROBLEM: &str = "groups";
 
-/// This node's memory of one group.
+/// The state that this node keeps for one group.
 #[derive(Default)]
-struct Followed {
+struct FollowedGroup {
     progress: GroupProgress,
-    /// Its offsets there have been read.
+    /// Its remote offsets have been read.
     is_read: bool,
-    /// It runs there, and its offsets were unchanged at the last look.
+    /// It runs remotely, and its offsets were unchanged at the last look.
     is_idle: bool,
     /// The link's user may not read it.
     is_denied: bool,
-    /// It has run here, and has newer commits there.
+    /// It has run locally, and has newer remote commits.
     is_overtaken: bool,
 }
 
-struct Follower {
+struct OffsetSync {
     links: Arc<Links>,
-    groups: BTreeMap<Arc<str>, Followed>,
-    /// The groups there, as last listed.
+    groups: BTreeMap<Arc<str>, FollowedGroup>,
+    /// The remote groups, as last listed.
     listed: BTreeSet<Arc<str>>,
     /// The reason why that list lacks the groups of some broker.
-    listing: Result<(), Unequal>,
+    listing: Result<(), SyncError>,
     count_at_ms: u64,
-    gate: Gate,
+    gate: OffsetGate,
 }
 
 /// Runs until it is dropped.
 pub async fn run(links: Arc<Links>, link: Arc<str>) {
-    let mut follower = Follower {
+    let mut sync = OffsetSync {
         links,
         groups: BTreeMap::new(),
         listed: BTreeSet::new(),
         listing: Ok(()),
         count_at_ms: 0,
-        gate: Gate::default(),
+        gate: OffsetGate::default(),
     };
     loop {
         let start = Instant::now();
-        let problem = follower.round(&link).await.err();
-        let board = &follower.links.board;
-        board.set_problem(&link, PROBLEM, problem.map(|why| format!("cannot list the groups there: {why}")));
-        let groups = follower.groups.iter().map(|(name, group)| (name.clone(), group.progress.clone()));
-        board.set_groups(&link, groups);
+        let problem = sync.round(&link).await.err();
+        let tracker = &sync.links.tracker;
+        tracker.set_problem(
+            &link,
+            PROBLEM,
+            problem.map(|why| format!("cannot list the groups there: {why}")),
+        );
+        let groups = sync.groups.iter().map(|(name, group)| (name.clone(), group.progress.clone()));
+        tracker.set_groups(&link, groups);
         sleep_until((start + ROUND).max(Instant::now() + PAUSE_MIN)).await;
     }
 }
 
-impl Follower {
-    async fn round(&mut self, link: &str) -> Result<(), Unequal> {
+impl OffsetSync {
+    async fn round(&mut self, link: &str) -> Result<(), SyncError> {
         let links = self.links.clone();
         let Ok(exchange) = Exchange::new(&links, link) else { return Ok(()) };
         if !links.arrivals.has_groups(&exchange.image, &exchange.link) {
@@ -88,7 +92,7 @@ impl Follower {
             return Ok(());
         }
         // Groups that cost a request each, and are unlikely to have changed, are read less often.
-        let is_due = |group: &Followed| counts || !group.is_denied && (takes_many || !group.is_idle);
+        let is_due = |group: &FollowedGroup| counts || !group.is_denied && (takes_many || !group.is_idle);
         let due = self
             .groups
             .iter()
@@ -103,9 +107,9 @@ impl Follower {
         self.listing.clone()
     }
 
-    /// Checks that some broker answers, so that not each group has to find out. With `lists`, lists the groups there.
+    /// Checks that some broker responds, so that not each group has to find out. With `lists`, lists the remote groups.
     /// Returns whether one request can read many groups.
-    async fn reach(&mut self, exchange: &Exchange<'_>, lists: bool) -> Result<bool, Unequal> {
+    async fn reach(&mut self, exchange: &Exchange<'_>, lists: bool) -> Result<bool, SyncError> {
         let Exchange { remote, image, link, .. } = exchange;
         in_time(remote.metadata(Some(&[]))).await?;
         let own = Some(self.links.context.id);
@@ -115,9 +119,9 @@ impl Follower {
             || link.kind == LinkKind::Strandline
                 && image.links.topics_of(&link.name).any(|(_, topic)| topic.state == LinkState::Closing)
         {
-            (self.listed, self.listing) = there::list(remote, is_wanted).await;
+            (self.listed, self.listing) = requests::list(remote, is_wanted).await;
         }
-        there::takes_many_groups(remote, Target::Any).await
+        requests::takes_many_groups(remote, Target::Any).await
     }
 
     /// Exchanges the offsets of these groups.
@@ -176,7 +180,8 @@ impl Follower {
         }
     }
 
-    /// Follows the groups that are listed there, are named by the link, have run here, or have offsets that came from there.
+    /// Follows the groups that are listed remotely, are named by the link, have run locally, or have offsets that came
+    /// from the remote cluster.
     fn choose_groups(&mut self, exchange: &Exchange<'_>) {
         let Exchange { image, link, .. } = exchange;
         let own = Some(self.links.context.id);
@@ -189,16 +194,17 @@ impl Follower {
             known.chain(image.groups_with_offsets().filter(is_own).filter(is_shared)).collect();
         self.groups.retain(|name, _| names.contains(name));
         for name in names {
-            self.groups.entry(name.clone()).or_default().progress.members_here = members_here(image, name);
+            self.groups.entry(name.clone()).or_default().progress.local_members = local_members(image, name);
         }
     }
 }
 
-/// Sends a group's newest offsets there, and stores the comparison. Returns the outcome and the offsets to copy here.
+/// Sends a group's newest offsets to the remote cluster, and stores the comparison. Returns the outcome and the offsets
+/// to copy from it.
 async fn send(
     exchange: &Exchange<'_>,
-    compared: Result<Comparison, Unequal>,
-) -> (Result<(), Unequal>, Option<OffsetCopy>) {
+    compared: Result<Comparison, SyncError>,
+) -> (Result<(), SyncError>, Option<OffsetCopy>) {
     let mut compared = match compared {
         Ok(compared) => compared,
         Err(why) => return (Err(why), None),
@@ -207,38 +213,38 @@ async fn send(
     match exchange.record(&compared).await {
         Err(error) => (Err(error.into()), None),
         Ok(()) if exchange.may_copy(&compared) => (sent, Some(compared.copy)),
-        Ok(()) if compared.merge.newer_there.is_empty() => (sent, None),
-        Ok(()) => (sent.and(Err(Unequal::NewerThere)), None),
+        Ok(()) if compared.merge.newer_remote.is_empty() => (sent, None),
+        Ok(()) => (sent.and(Err(SyncError::RemoteIsNewer)), None),
     }
 }
 
-impl Followed {
-    fn see(&mut self, compared: &Result<Comparison, Unequal>, purpose: Purpose) {
-        let counted = compared.as_ref().ok().and_then(|compared| compared.members_there);
+impl FollowedGroup {
+    fn see(&mut self, compared: &Result<Comparison, SyncError>, purpose: Purpose) {
+        let counted = compared.as_ref().ok().and_then(|compared| compared.remote_members);
         if counted.is_some() || purpose == Purpose::Count {
-            self.progress.members_there = counted;
+            self.progress.remote_members = counted;
         }
         self.is_read |= compared.is_ok();
-        self.is_overtaken = compared.as_ref().is_ok_and(|one| !one.merge.newer_there.is_empty());
-        self.is_denied = matches!(compared, Err(Unequal::Remote(error)) if error.is_denied());
+        self.is_overtaken = compared.as_ref().is_ok_and(|one| !one.merge.newer_remote.is_empty());
+        self.is_denied = matches!(compared, Err(SyncError::Remote(error)) if error.is_denied());
         self.is_idle =
-            self.progress.members_there == Some(0) && compared.as_ref().is_ok_and(|one| one.copy.is_empty());
+            self.progress.remote_members == Some(0) && compared.as_ref().is_ok_and(|one| one.copy.is_empty());
     }
 
     /// Notes the outcome of an exchange that began at `now_ms`.
-    fn note(&mut self, outcome: Result<(), Unequal>, now_ms: u64) {
+    fn note(&mut self, outcome: Result<(), SyncError>, now_ms: u64) {
         if outcome.is_ok() {
             self.progress.synced_at_ms = Some(now_ms);
         }
         // A busy group is often a little ahead of the copy. The time of the last match shows if that lasts.
         self.progress.problem = outcome
             .err()
-            .filter(|why| !matches!(why, Unequal::Behind | Unequal::Missing))
+            .filter(|why| !matches!(why, SyncError::Behind | SyncError::Missing))
             .map(|why| why.to_string());
     }
 }
 
-fn members_here(image: &Image, group: &str) -> u32 {
+fn local_members(image: &Image, group: &str) -> u32 {
     let classic = image.groups.get(group).map_or(0, |group| group.members.len());
     let consumers = image.consumer_groups.get(group).map_or(0, |group| group.members.len());
     u32::try_from(classic + consumers).unwrap_or(u32::MAX)

@@ -1,15 +1,15 @@
 //! Lets offsets into a mirror only after the records that were written before them. [`Snapshots`] decides.
 
-use super::exchange::{Exchange, Unequal, in_time};
-use super::there;
+use super::exchange::{Exchange, SyncError, in_time};
+use super::requests;
 use crate::link::catalog::{describe, selects};
+use crate::link::control::status;
 use crate::link::remote::{EARLIEST, Isolation, Metadata};
-use crate::link::steer::status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::catalog::PlaceThere;
-use strandline_core::link::groups::{Ends, OffsetCopy, Position, Snapshot, Snapshots};
+use strandline_core::link::catalog::RemoteLinkState;
+use strandline_core::link::groups::{OffsetCopy, Position, Snapshot, Snapshots, TopicHighWatermarks};
 use strandline_record::{Offset, TopicPartition};
 use strandline_wire::v1;
 
@@ -19,50 +19,50 @@ const IN_FLIGHT: Duration = Duration::from_millis(100);
 const ADOPTION_MS: u64 = 10_000;
 
 /// The offsets that wait for records.
-pub struct Gate<P = Position> {
+pub struct OffsetGate<P = Position> {
     snapshots: Snapshots<P>,
 }
 
-impl<P> Default for Gate<P> {
+impl<P> Default for OffsetGate<P> {
     fn default() -> Self {
-        Gate { snapshots: Snapshots::default() }
+        OffsetGate { snapshots: Snapshots::default() }
     }
 }
 
-impl<P: Clone> Gate<P> {
-    /// The newest position of a group whose results are here.
+impl<P: Clone> OffsetGate<P> {
+    /// The newest position of a group whose results have been copied.
     pub fn released(&self, group: &str, tp: TopicPartition) -> Option<&P> {
         self.snapshots.released(group, tp)
     }
 
-    /// Adds positions that were just read there, and releases those whose results are here. Returns the
+    /// Adds positions that were just read remotely, and releases those whose results have been copied. Returns the
     /// reason if newer ones wait for long.
     pub async fn pass(
         &mut self,
         exchange: &Exchange<'_>,
         offsets: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
-    ) -> Result<(), Unequal> {
+    ) -> Result<(), SyncError> {
         let Some(group) = offsets.keys().next().cloned() else {
-            *self = Gate::default();
+            *self = OffsetGate::default();
             return Ok(());
         };
         let read =
-            ends_there(exchange, &group).await.map(|ends| self.snapshots.push(Snapshot { offsets, ends }));
+            remote_ends(exchange, &group).await.map(|ends| self.snapshots.push(Snapshot { offsets, ends }));
         tokio::time::sleep(IN_FLIGHT).await;
-        let here = ends_here(exchange).await;
-        let lacking = self.snapshots.release(&exchange.image, &here, exchange.links.context.now_ms());
+        let ends = local_ends(exchange).await;
+        let lacking = self.snapshots.release(&exchange.image, &ends, exchange.links.context.now_ms());
         read?;
-        lacking.map_or(Ok(()), |(topic, partition)| Err(Unequal::AwaitsRecords { topic, partition }))
+        lacking.map_or(Ok(()), |(topic, partition)| Err(SyncError::AwaitsRecords { topic, partition }))
     }
 }
 
-impl Gate {
-    /// Lowers the copies to offsets whose results are here. Returns the reason if newer ones wait for long.
+impl OffsetGate {
+    /// Lowers the copies to offsets whose results have been copied. Returns the reason if newer ones wait for long.
     pub async fn limit(
         &mut self,
         exchange: &Exchange<'_>,
         copies: &mut [(Arc<str>, OffsetCopy)],
-    ) -> Result<(), Unequal> {
+    ) -> Result<(), SyncError> {
         let advances = copies.iter().map(|(group, copy)| (group.clone(), copy.advances()));
         let offsets: BTreeMap<_, _> = advances.filter(|(_, offsets)| !offsets.is_empty()).collect();
         let is_idle = offsets.is_empty();
@@ -83,25 +83,26 @@ impl Gate {
     }
 }
 
-/// Reads the high watermarks of the topics there that have a copy here, or will get one.
-async fn ends_there(exchange: &Exchange<'_>, group: &Arc<str>) -> Result<Ends, Unequal> {
+/// Reads the high watermarks of the remote topics that have a local copy, or will get one.
+async fn remote_ends(exchange: &Exchange<'_>, group: &Arc<str>) -> Result<TopicHighWatermarks, SyncError> {
     let Exchange { image, link, remote, .. } = exchange;
-    let mut metadata = there::newest_metadata(remote, group).await?;
-    metadata.topics.retain(|name, there| match image.topic_by_name(name) {
+    let mut metadata = requests::newest_metadata(remote, group).await?;
+    metadata.topics.retain(|name, remote_topic| match image.topic_by_name(name) {
         Some(topic) => image.links.topic(topic.id).is_some_and(|t| t.link == link.name && t.state.pulls()),
-        None => selects(link, name) && !image.links.is_deleted_here(&link.name, name, there.id),
+        None => selects(link, name) && !image.links.is_deleted_here(&link.name, name, remote_topic.id),
     });
     remove_unlinked(exchange, &mut metadata).await?;
-    Ok(there::high_watermarks(remote, &metadata).await)
+    Ok(requests::high_watermarks(remote, &metadata).await)
 }
 
 /// Removes the topics that the primary keeps out of its link, such as those of another link.
-async fn remove_unlinked(exchange: &Exchange<'_>, metadata: &mut Metadata) -> Result<(), Unequal> {
+async fn remove_unlinked(exchange: &Exchange<'_>, metadata: &mut Metadata) -> Result<(), SyncError> {
     let Exchange { links, image, link, remote } = exchange;
     let names = metadata.topics.keys().map(String::as_str);
     let missing: Vec<&str> = names.filter(|name| image.topic_by_name(name).is_none()).collect();
     let mut described = in_time(describe::topics(&links.context, remote, &missing)).await?;
-    described.retain(|_, topic| topic.as_ref().is_ok_and(|topic| topic.place == Some(PlaceThere::NoOrigin)));
+    described
+        .retain(|_, topic| topic.as_ref().is_ok_and(|topic| topic.place == Some(RemoteLinkState::NoOrigin)));
     let now_ms = links.context.now_ms();
     links.arrivals.of_link(image, link, |known| {
         known.unlinked_since_ms.retain(|name, _| described.contains_key(name));
@@ -114,8 +115,8 @@ async fn remove_unlinked(exchange: &Exchange<'_>, metadata: &mut Metadata) -> Re
     Ok(())
 }
 
-/// The high watermarks here. That of a log which was not compared yet may count records that the primary never had.
-async fn ends_here(exchange: &Exchange<'_>) -> Ends {
+/// The local high watermarks. That of a log which was not compared yet may count records that the primary never had.
+async fn local_ends(exchange: &Exchange<'_>) -> TopicHighWatermarks {
     let status = status::gather(exchange.links, &exchange.image, &exchange.link.name).await;
     let end =
         |partition: &v1::LinkPartitionInfo| partition.joined.then_some(Offset(partition.high_watermark));

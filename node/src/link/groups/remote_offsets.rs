@@ -4,13 +4,13 @@
 //! link's user may not describe. So a copied offset counts as deleted only if a request that names its partition
 //! returns no offset.
 
-use super::exchange::{Exchange, Purpose, Unequal, in_time};
-use super::there::{self, Answers};
+use super::exchange::{Exchange, Purpose, SyncError, in_time};
+use super::requests::{self, GroupResponses};
 use crate::link::remote::{EARLIEST, Isolation};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_core::link::groups::OffsetsThere;
+use strandline_core::link::groups::RemoteGroupOffsets;
 use strandline_metadata::Image;
 use strandline_metadata::links::{Link, LinkKind};
 use strandline_metadata::machine::check_group_id;
@@ -20,9 +20,13 @@ use strandline_record::{Offset, PartitionId, TopicPartition};
 const PARTITIONS_PER_REQUEST: usize = 5_000;
 
 /// Returns the offsets of each group. A partition that is missing in the result has no offset.
-pub async fn read(exchange: &Exchange<'_>, groups: &[Arc<str>], purpose: Purpose) -> Answers<OffsetsThere> {
+pub async fn read(
+    exchange: &Exchange<'_>,
+    groups: &[Arc<str>],
+    purpose: Purpose,
+) -> GroupResponses<RemoteGroupOffsets> {
     let mut calls = Vec::new();
-    for (group, listed) in there::offsets(&exchange.remote, groups, purpose == Purpose::Arrive).await {
+    for (group, listed) in requests::offsets(&exchange.remote, groups, purpose == Purpose::Arrive).await {
         calls.push(async move {
             let offsets = match listed {
                 Ok(listed) => complete(exchange, &group, listed, purpose).await,
@@ -53,13 +57,13 @@ pub fn has_copies(image: &Image, link: &Link, group: &Arc<str>) -> bool {
 async fn complete(
     exchange: &Exchange<'_>,
     group: &Arc<str>,
-    mut offsets: OffsetsThere,
+    mut offsets: RemoteGroupOffsets,
     purpose: Purpose,
-) -> Result<OffsetsThere, Unequal> {
+) -> Result<RemoteGroupOffsets, SyncError> {
     let doubtful = doubtful_partitions(exchange, group, &offsets, purpose);
     for part in doubtful.chunks(PARTITIONS_PER_REQUEST) {
         let names: Vec<_> = part.iter().map(|tp| exchange.name_of(*tp)).collect();
-        let asking = there::named_offsets(&exchange.remote, group, &names, purpose == Purpose::Arrive);
+        let asking = requests::named_offsets(&exchange.remote, group, &names, purpose == Purpose::Arrive);
         let mut found = in_time(asking).await?;
         for tp in part {
             let key = key_of(exchange, *tp);
@@ -79,7 +83,7 @@ async fn complete(
 fn doubtful_partitions(
     exchange: &Exchange<'_>,
     group: &Arc<str>,
-    listed: &OffsetsThere,
+    listed: &RemoteGroupOffsets,
     purpose: Purpose,
 ) -> Vec<TopicPartition> {
     let Exchange { image, link, .. } = exchange;
@@ -103,7 +107,7 @@ fn doubtful_partitions(
 }
 
 /// Replaces each offset -2 with the log start offset. KafkaJS commits that number to reset a group.
-async fn resolve_resets(exchange: &Exchange<'_>, offsets: &mut OffsetsThere) -> Result<(), Unequal> {
+async fn resolve_resets(exchange: &Exchange<'_>, offsets: &mut RemoteGroupOffsets) -> Result<(), SyncError> {
     let Exchange { image, link, remote, .. } = exchange;
     let mut partitions = Vec::new();
     let mut resets = Vec::new();

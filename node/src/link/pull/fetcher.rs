@@ -1,10 +1,10 @@
-//! Serves all copies whose leader there is one broker, over one connection with one fetch under way.
+//! Serves all copies whose remote leader is one broker, over one connection with one fetch under way.
 //!
 //! A join is valid only on the connection on which it was made: a broker that has restarted may have lost records without
 //! naming another leader epoch.
 
-use super::partition::{Step, hindrance_of};
-use super::session::{Answers, FetchSession, Position, TOPIC_IDS};
+use super::partition::{Step, failure_of};
+use super::session::{FetchSession, FetchedPartitions, Position, TOPIC_IDS};
 use super::{Puller, records, survey};
 use crate::link::catalog::tags::STATE_TAG;
 use crate::link::remote::{LATEST, Remote, RemoteError, Session};
@@ -15,7 +15,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_core::link::pull::{EndsThere, Pull, Want};
+use strandline_core::link::pull::{Pull, PullAction, RemoteOffsetBounds};
 use strandline_metadata::LinkKind;
 use strandline_record::Offset;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -37,7 +37,7 @@ const BUSY_WAIT: Duration = Duration::from_millis(50);
 const FETCH_INTERVAL: Duration = Duration::from_millis(10);
 const FETCH_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(20);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
-/// Interval at which the ends there are looked up while nothing is copied.
+/// Interval at which the remote ends are looked up while nothing is copied.
 const RESTING_INTERVAL: Duration = Duration::from_secs(3);
 /// Most joins that begin between two fetches.
 const JOINS_AT_ONCE: usize = 256;
@@ -48,7 +48,7 @@ struct Fetcher {
     puller: Arc<Puller>,
     broker: i32,
     fetch_session: FetchSession,
-    /// Limit of the next response. It shrinks while responses exceed a quota there or take too long.
+    /// Limit of the next response. It shrinks while responses exceed a remote quota or take too long.
     response_bytes: usize,
     /// Time of the next look at the other side while nothing is copied.
     look_at: Instant,
@@ -64,14 +64,14 @@ pub async fn run(puller: Arc<Puller>, broker: i32) {
         look_at: Instant::now(),
     };
     loop {
-        let wants = fetcher.steps().iter().any(|step| step.want != Want::Nothing);
+        let wants = fetcher.steps().iter().any(|step| step.action != PullAction::Nothing);
         if let Some(link) = fetcher.puller.link().filter(|_| wants) {
             let remote = fetcher.puller.links.remotes.get(&link);
             let served = fetcher.serve(&remote).await;
             for step in fetcher.steps() {
                 match &served {
                     Ok(()) => drop(step.report(Pull::restart)),
-                    Err(error) => step.fail(hindrance_of(error)),
+                    Err(error) => step.fail(failure_of(error)),
                 }
             }
             fetcher.puller.doubts.notify_one();
@@ -126,7 +126,7 @@ impl Fetcher {
         for step in steps {
             step.report(|pull| {
                 if let Some(Ok(end)) = ends.as_ref().map(|ends| ends.bound(&step)) {
-                    pull.glimpsed(end);
+                    pull.note_remote_end(end);
                 }
                 pull.restart();
             });
@@ -138,23 +138,23 @@ impl Fetcher {
     /// Takes one step for each copy.
     async fn round(&mut self, session: &Session) -> Result<(), RemoteError> {
         let lacks_disk = self.puller.lacks_disk();
-        // Without fetches only a join learns of a higher log start there, which frees space here.
+        // Without fetches only a join learns of a higher remote log start, which frees local space.
         let rejoins = lacks_disk && self.is_look_due();
         let mut joins = Vec::new();
         let mut fetches = Vec::new();
         let mut is_busy = false;
         for step in self.steps() {
-            match step.want {
-                Want::Nothing => {}
-                Want::Survey if joins.len() < JOINS_AT_ONCE => joins.push(step),
-                Want::Survey | Want::Acknowledgements => is_busy = true,
-                Want::Copy(_) if rejoins => drop(step.report(Pull::restart)),
-                Want::Copy(_) if lacks_disk => {}
-                Want::Copy(_) if step.copy.partition.uploads_are_behind() => is_busy = true,
-                Want::Probe(offset) | Want::Compare { from: offset, .. } | Want::Copy(offset) => {
-                    fetches.push((step, offset))
-                }
-                Want::Fill { from, to, missed } => {
+            match step.action {
+                PullAction::Nothing => {}
+                PullAction::Survey if joins.len() < JOINS_AT_ONCE => joins.push(step),
+                PullAction::Survey | PullAction::Acknowledgements => is_busy = true,
+                PullAction::Copy(_) if rejoins => drop(step.report(Pull::restart)),
+                PullAction::Copy(_) if lacks_disk => {}
+                PullAction::Copy(_) if step.copy.partition.uploads_are_behind() => is_busy = true,
+                PullAction::Probe(offset)
+                | PullAction::Compare { from: offset, .. }
+                | PullAction::Copy(offset) => fetches.push((step, offset)),
+                PullAction::Fill { from, to, missed } => {
                     records::fill(&self.puller, &step, from..to, missed).await;
                     is_busy = true;
                 }
@@ -188,7 +188,11 @@ impl Fetcher {
                 topic_id: step.source.topic_id.unwrap_or_default(),
                 leader_epoch: survey::fence(session, step),
                 offset: offset.get(),
-                max_bytes: if matches!(step.want, Want::Copy(_)) { COPY_BYTES } else { COMPARE_BYTES },
+                max_bytes: if matches!(step.action, PullAction::Copy(_)) {
+                    COPY_BYTES
+                } else {
+                    COMPARE_BYTES
+                },
             };
             (step.copy.key(), position)
         };
@@ -212,7 +216,8 @@ impl Fetcher {
         if let Some(mark) = response.unknown_tagged_fields.get(&STATE_TAG) {
             self.puller.schemas.pass(&self.puller.links, &self.puller.name, mark).await?;
         }
-        let Answers { mut partitions, omits_unchanged } = self.fetch_session.answered(response)?;
+        let FetchedPartitions { mut partitions, omits_unchanged } =
+            self.fetch_session.handle_response(response)?;
         let bytes: usize = partitions.values().map(records::record_bytes).sum();
         self.puller.throttle.spend(bytes as u64, 0);
         // A broker may not even look at the partitions for which its response has no room.
@@ -223,7 +228,7 @@ impl Fetcher {
             match partitions.remove(&step.copy.key()) {
                 Some(data) => responses.push(self.take(step, data, asked_at_ms)),
                 None if omits_unchanged && is_small => {
-                    step.report(|pull| pull.answered(None, asked_at_ms, now_ms));
+                    step.report(|pull| pull.fetched(None, asked_at_ms, now_ms));
                 }
                 None => {}
             }
@@ -255,7 +260,7 @@ impl Fetcher {
                 return;
             }
             Err(error) => {
-                step.fail(hindrance_of(&error));
+                step.fail(failure_of(&error));
                 return self.puller.doubts.notify_one();
             }
         }
@@ -264,12 +269,18 @@ impl Fetcher {
         }
         let high_watermark = Offset(data.high_watermark);
         let stable_end = records::stable_end_of(&data);
-        let ends = EndsThere { log_start: Offset(data.log_start_offset.max(0)), stable_end, high_watermark };
-        step.report(|pull| pull.answered(Some(ends), asked_at_ms, now_ms));
-        match step.want {
+        let ends = RemoteOffsetBounds {
+            log_start: Offset(data.log_start_offset.max(0)),
+            stable_end,
+            high_watermark,
+        };
+        step.report(|pull| pull.fetched(Some(ends), asked_at_ms, now_ms));
+        match step.action {
             _ if records::record_bytes(&data) == 0 => {}
-            Want::Compare { from, records_end } => records::compare(step, from, records_end, data).await,
-            Want::Copy(from) => records::append(&self.puller, step, from, data).await,
+            PullAction::Compare { from, records_end } => {
+                records::compare(step, from, records_end, data).await
+            }
+            PullAction::Copy(from) => records::append(&self.puller, step, from, data).await,
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
-//! The copy of one partition during one leadership here.
+//! The copy of one partition during one local leadership.
 //!
 //! Several tasks work on it. Each takes a [`Step`], and its results count only while the attempt of that step lasts.
-//! Lock order: the copy, then the partition or the board.
+//! Lock order: the copy, then the partition or the tracker.
 
 use crate::link::Links;
 use crate::link::remote::RemoteError;
@@ -9,12 +9,12 @@ use crate::partition::Partition;
 use kafka_protocol::error::ResponseError;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use strandline_core::link::pull::{Attempt, Hindrance, Pull, Want};
+use strandline_core::link::pull::{Attempt, Pull, PullAction, PullFailure};
 use strandline_metadata::links::LinkedTopic;
 use strandline_record::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-/// The leader of a partition there.
+/// The leader of a remote partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Source {
     pub broker: i32,
@@ -41,7 +41,7 @@ pub struct State {
     pub dated_ms: Option<i64>,
     /// The last time at which the copy had no record to keep.
     pub empty_at_ms: Option<u64>,
-    /// First offset and description of the open transaction there that holds the copy up.
+    /// First offset and description of the open remote transaction that holds the copy up.
     pub blocker: Option<(Offset, String)>,
 }
 
@@ -49,7 +49,7 @@ pub struct State {
 pub struct Step {
     pub copy: Arc<PartitionCopy>,
     pub source: Source,
-    pub want: Want,
+    pub action: PullAction,
     attempt: Attempt,
 }
 
@@ -60,7 +60,7 @@ impl PartitionCopy {
         epoch: LeaderEpoch,
         linked: Arc<LinkedTopic>,
     ) -> Self {
-        let dated_ms = links.board.progress(partition.tp(), epoch, linked.state).complete_at_ms;
+        let dated_ms = links.tracker.progress(partition.tp(), epoch, linked.state).complete_at_ms;
         let state = Mutex::new(State { dated_ms, ..State::default() });
         PartitionCopy { links, partition, epoch, linked, state }
     }
@@ -88,8 +88,8 @@ impl PartitionCopy {
         self.state.lock().source
     }
 
-    /// Takes the leader there, or the reason why none is known. Returns whether the copy has another source now.
-    pub fn locate(&self, found: Result<Source, Hindrance>) -> bool {
+    /// Takes the remote leader, or the reason why none is known. Returns whether the copy has another source now.
+    pub fn locate(&self, found: Result<Source, PullFailure>) -> bool {
         let mut state = self.state.lock();
         let before = state.source;
         let is_in_contact = state.pull.is_in_contact();
@@ -99,30 +99,30 @@ impl PartitionCopy {
             Ok(source) if Some(source) == before => {}
             // The broker that was asked lags behind. If not, the present leader will refuse a fetch.
             Ok(source) if is_in_contact && source.leader_epoch < epoch => {}
-            Err(Hindrance::Waiting(_)) if is_in_contact => {}
+            Err(PullFailure::Waiting(_)) if is_in_contact => {}
             Ok(source) => {
                 state.source = Some(source);
                 state.pull.restart();
             }
-            Err(hindrance) => {
+            Err(failure) => {
                 state.source = None;
-                state.pull.failed(hindrance, self.links.context.now_ms());
+                state.pull.failed(failure, self.links.context.now_ms());
             }
         }
         state.source != before
     }
 
-    /// Returns the next step, unless the leader there is unknown.
+    /// Returns the next step, unless the remote leader is unknown.
     pub fn step(self: &Arc<Self>, now_ms: u64) -> Option<Step> {
         let state = self.state.lock();
-        let want = state.pull.want(now_ms);
+        let action = state.pull.next_action(now_ms);
         let attempt = state.pull.attempt();
-        Some(Step { copy: self.clone(), source: state.source?, want, attempt })
+        Some(Step { copy: self.clone(), source: state.source?, action, attempt })
     }
 
-    /// Takes in the high watermark, follows the log start, and reports to the board. `rest` is the reason why the whole
-    /// link waits. Returns `false` if the leadership has ended.
-    pub fn tend(&self, rest: Option<&str>) -> bool {
+    /// Takes in the high watermark, follows the log start, and reports to the tracker. `rest` is the reason why the
+    /// whole link waits. Returns `false` if the leadership has ended.
+    pub fn tick(&self, rest: Option<&str>) -> bool {
         let mut state = self.state.lock();
         let ends = self.partition.copy_ends().ok().filter(|ends| ends.leader_epoch == self.epoch);
         let Some(ends) = ends.filter(|_| !state.has_ended) else {
@@ -163,13 +163,13 @@ impl PartitionCopy {
         let complete_at_ms = pull.complete_at_ms().map(|at_ms| at_ms as i64).or(state.dated_ms);
         let tp = self.partition.tp();
         let is_running = !state.has_ended;
-        self.links.board.update(tp, self.epoch, self.linked.state, |progress| {
+        self.links.tracker.update(tp, self.epoch, self.linked.state, |progress| {
             let stopped = pull.stopped().filter(|_| is_running);
             if let Some(reason) = stopped.filter(|_| progress.stopped.is_none()) {
                 tracing::warn!(topic = %self.partition.topic(), partition = tp.partition.get(), "copying has stopped: {reason}");
             }
             progress.joined = pull.is_joined();
-            progress.end_there = pull.end_there().or(progress.end_there);
+            progress.remote_end = pull.remote_end().or(progress.remote_end);
             progress.complete_at_ms = complete_at_ms;
             progress.stopped = stopped.map(str::to_owned);
             progress.waiting = waiting.filter(|_| is_running).map(str::to_owned);
@@ -185,26 +185,26 @@ impl Step {
     }
 
     /// Ends the step's attempt.
-    pub fn fail(&self, hindrance: Hindrance) {
-        self.report(|pull| pull.failed(hindrance, self.copy.links.context.now_ms()));
+    pub fn fail(&self, failure: PullFailure) {
+        self.report(|pull| pull.failed(failure, self.copy.links.context.now_ms()));
     }
 
     /// Ends the step's attempt because of an error that should pass.
     pub fn wait(&self, reason: impl ToString) {
-        self.fail(Hindrance::Waiting(reason.to_string()));
+        self.fail(PullFailure::Waiting(reason.to_string()));
     }
 }
 
 /// Says whether an error of the other cluster needs an operator.
-pub fn hindrance_of(error: &RemoteError) -> Hindrance {
+pub fn failure_of(error: &RemoteError) -> PullFailure {
     match error {
-        _ if error.is_denied() => {
-            Hindrance::Stopped(format!("{error}; give the link's user Read and Describe on the topic there"))
-        }
-        RemoteError::Code(ResponseError::CorruptMessage) => Hindrance::Stopped(format!(
+        _ if error.is_denied() => PullFailure::Stopped(format!(
+            "{error}; give the link's user Read and Describe on the topic there"
+        )),
+        RemoteError::Code(ResponseError::CorruptMessage) => PullFailure::Stopped(format!(
             "{error}; its leader cannot read the log, so move the leadership there to another replica"
         )),
-        _ if error.is_transient() => Hindrance::Waiting(error.to_string()),
-        _ => Hindrance::Stopped(error.to_string()),
+        _ if error.is_transient() => PullFailure::Waiting(error.to_string()),
+        _ => PullFailure::Stopped(error.to_string()),
     }
 }

@@ -1,9 +1,9 @@
-//! Compares fetched records with those here, and appends them.
+//! Compares fetched records with the local ones, and appends them.
 
 use super::partition::Step;
 use super::{Puller, stale};
 use crate::context::Context;
-use crate::context::journal_room::Lane;
+use crate::context::journal_room::WriteClass;
 use crate::error::ServeError;
 use crate::link::losses;
 use crate::partition::{OwnBatches, ReadUpTo};
@@ -12,7 +12,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use strandline_core::link::pull::{Compared, Hindrance, Pull};
+use strandline_core::link::pull::{ComparisonResult, Pull, PullFailure};
 use strandline_limits::{ClientName, Owner};
 use strandline_metadata::configs;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
@@ -25,11 +25,11 @@ use strandline_record::{
 /// Fewer bytes than this are checked on the runtime's thread, because a change of threads would cost more.
 const INLINE_BYTES_MAX: usize = 32 << 10;
 
-/// Result of [`compare_answer`].
+/// Result of [`compare_response`].
 #[derive(Debug)]
-pub struct AnswerComparison {
+pub struct ResponseComparison {
     pub comparison: Comparison,
-    /// The batch there at which the comparison ended.
+    /// The remote batch at which the comparison ended.
     pub unreadable: Option<UnreadableBatch>,
 }
 
@@ -54,45 +54,45 @@ pub fn skips_of(linked: &LinkedTopic, partition: PartitionId) -> Vec<Offset> {
     skipped.map(|(_, offset)| *offset).collect()
 }
 
-/// Compares the response to a fetch with batches of a topic here that were read from the same offset.
+/// Compares the response to a fetch with batches of a local topic that were read from the same offset.
 ///
-/// Compaction keeps the last record of each key that is not deleted. So from `records_end` on, the end of the last record
-/// here, it excuses only the absence of deleted keys.
-pub async fn compare_answer(
+/// Compaction keeps the last record of each key that is not deleted. So from `records_end` on, the end of the last
+/// local record, it excuses only the absence of deleted keys.
+pub async fn compare_response(
     context: &Context,
     topic: TopicId,
     own: OwnBatches,
     data: PartitionData,
     skips: Vec<Offset>,
     records_end: Option<Offset>,
-) -> Result<AnswerComparison, ServeError> {
+) -> Result<ResponseComparison, ServeError> {
     let image = context.image();
     let setting = |key: &str| image.topics.get(&topic).and_then(|it| configs::effective(&it.configs, key));
     let stamps = setting("message.timestamp.type");
     let tombstones_ms = setting("delete.retention.ms").and_then(|ms| ms.parse::<i64>().ok());
     let expired_ms = context.clock.wall_ms().saturating_sub(tombstones_ms.unwrap_or(i64::MAX));
-    // Kafka stamps the records of the way back anew.
+    // Kafka stamps the records of reverse replication anew.
     let ignores_timestamps = stamps == Some("LogAppendTime")
         && image.links.of_topic(topic).is_some_and(|(link, _)| link.kind == LinkKind::Kafka);
     let rules = ComparisonRules { compacted: own.ends.is_compacted, ignores_timestamps };
     let bytes = own.batches.len() + record_bytes(&data);
     let compare = move || {
-        let here = own.committed();
-        let there = committed_in(&data, own.from, &skips);
-        if let Some(unreadable) = here.unreadable.filter(|_| here.batches.is_empty()) {
+        let local = own.committed();
+        let remote = committed_in(&data, own.from, &skips);
+        if let Some(unreadable) = local.unreadable.filter(|_| local.batches.is_empty()) {
             return Err(ServeError::Storage(unreadable.to_string()));
         }
-        let mut comparison = compare_records(&here.batches, &there.batches, rules);
+        let mut comparison = compare_records(&local.batches, &remote.batches, rules);
         if let Some(first) =
             records_end.filter(|first| comparison.difference.is_none() && *first < comparison.end)
         {
-            let beyond = || there.batches.records().filter(move |record| record.offset >= first);
+            let beyond = || remote.batches.records().filter(move |record| record.offset >= first);
             let missing = first_kept(beyond, expired_ms).filter(|offset| *offset < comparison.end);
             comparison.difference =
                 missing.map(|offset| Difference { offset, kind: DifferenceKind::OnlyThere });
         }
-        let unreadable = there.unreadable.filter(|_| there.batches.end() <= comparison.end);
-        Ok(AnswerComparison { comparison, unreadable })
+        let unreadable = remote.unreadable.filter(|_| remote.batches.end() <= comparison.end);
+        Ok(ResponseComparison { comparison, unreadable })
     };
     off_runtime(context, bytes, compare).await?
 }
@@ -126,15 +126,15 @@ pub async fn off_runtime<T: Send + 'static>(
     }
 }
 
-/// Carries out `Want::Compare`.
+/// Carries out `PullAction::Compare`.
 pub(super) async fn compare(step: &Step, from: Offset, records_end: Offset, data: PartitionData) {
     let copy = &step.copy;
     let compared = async {
         let own =
             copy.partition.read_for_copy(copy.epoch, from, 2 * record_bytes(&data), ReadUpTo::LogEnd).await?;
         let first_end = BatchHeader::parse(&own.batches).map_or(from, |header| header.next_offset());
-        // No skips here: a batch that was damaged there after it was copied is no reason to cut the good copy.
-        let AnswerComparison { comparison, unreadable } = compare_answer(
+        // No skips here: a batch that was damaged remotely after it was copied is no reason to cut the good copy.
+        let ResponseComparison { comparison, unreadable } = compare_response(
             &copy.links.context,
             copy.partition.tp().topic,
             own,
@@ -150,7 +150,7 @@ pub(super) async fn compare(step: &Step, from: Offset, records_end: Offset, data
         };
         let has_equal = comparison.equal > 0;
         let differs = comparison.difference.is_some();
-        Ok::<_, ServeError>(Compared { upto, has_equal, differs })
+        Ok::<_, ServeError>(ComparisonResult { upto, has_equal, differs })
     };
     match compared.await {
         Ok(compared) => drop(step.report(|pull| pull.compared(compared))),
@@ -158,7 +158,7 @@ pub(super) async fn compare(step: &Step, from: Offset, records_end: Offset, data
     }
 }
 
-/// Carries out `Want::Copy`.
+/// Carries out `PullAction::Copy`.
 pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: PartitionData) {
     let (topic, number) = step.copy.key();
     let skips = skips_of(&step.copy.linked, PartitionId(number));
@@ -174,7 +174,7 @@ pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: Par
     }
     let bytes = batches.bytes().len();
     let link = ClientName { client_id: format!("link {}", puller.name).into(), ..ClientName::default() };
-    let mut room = puller.links.context.journal_room.ask(Lane::Replication, Owner::Client(link), bytes);
+    let mut room = puller.links.context.journal_room.ask(WriteClass::Replication, Owner::Client(link), bytes);
     room.granted().await;
     if write(step, batches).await {
         puller.counters.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -186,7 +186,7 @@ pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: Par
         let mut headers = BatchIter::new(&fetched).map_while(Result::ok).map(|(header, _)| header);
         let header = headers.find(|header| header.last_offset() >= unreadable.offset);
         let size = header.map(|it| format!(" (records by its header: {})", it.count())).unwrap_or_default();
-        step.fail(Hindrance::Stopped(format!(
+        step.fail(PullFailure::Stopped(format!(
             "{unreadable}{size}; let another replica lead the partition there, or give the batch up with \
              `strandline {command} skip {topic}:{number} {}`",
             unreadable.offset
@@ -194,12 +194,12 @@ pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: Par
     }
 }
 
-/// Carries out `Want::Fill`.
+/// Carries out `PullAction::Fill`.
 pub(super) async fn fill(puller: &Puller, step: &Step, offsets: Range<Offset>, missed: u64) {
     let fillers = match CommittedBatches::gap(offsets.start, offsets.end) {
         Ok(fillers) => fillers,
         Err(error) => {
-            return step.fail(Hindrance::Stopped(format!("the other log begins too far ahead: {error}")));
+            return step.fail(PullFailure::Stopped(format!("the other log begins too far ahead: {error}")));
         }
     };
     let context = &puller.links.context;

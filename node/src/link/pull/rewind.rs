@@ -1,13 +1,13 @@
-//! Cuts records that the other cluster does not have, once it has confirmed that it is the truth.
+//! Cuts records that the other cluster does not have, once that cluster has confirmed that its log is authoritative.
 //!
 //! A join may have talked to a leader that was replaced without knowing it, or to a mirror that is itself a copy and
 //! merely behind. So before a cut:
-//! * no broker there may know of a later leader;
-//! * the leader is asked for its end again, with a tagged field that Kafka ignores. A Strandline node answers that request
-//!   only after a linearizable read has shown that it leads and, for a mirror, that the topic is open there.
+//! * no remote broker may know of a later leader;
+//! * the leader is asked for its end again, with a tagged field that Kafka ignores. A Strandline node responds to that
+//!   request only after a linearizable read has shown that it leads and, for a mirror, that the topic is open remotely.
 
 use super::Puller;
-use super::partition::{Step, hindrance_of};
+use super::partition::{Step, failure_of};
 use super::sources::{BROKER_PATIENCE, source_in, topics_of};
 use super::survey::{Listing, list_request};
 use crate::link::remote::{CALL_TIMEOUT, LATEST, Metadata, Remote, RemoteError};
@@ -18,14 +18,14 @@ use kafka_protocol::messages::ListOffsetsRequest;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_core::link::pull::{Divergence, Hindrance};
+use strandline_core::link::pull::{Divergence, PullFailure};
 use strandline_metadata::links::{Link, LinkKind};
 use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicPartition};
 use tokio::time::{sleep, timeout};
 
-/// The tagged field of a ListOffsets request that asks for a confirmed answer; far above the tags of Kafka. Its value is
-/// one byte, [`LEADS`] or [`LEADS_OPEN_TOPIC`].
+/// The tagged field of a ListOffsets request that asks for a confirmed response; far above the tags of Kafka. Its value
+/// is one byte, [`LEADS`] or [`LEADS_OPEN_TOPIC`].
 pub const CONFIRM_TAG: i32 = 10_040;
 const LEADS: u8 = 0;
 const LEADS_OPEN_TOPIC: u8 = 1;
@@ -68,7 +68,7 @@ pub(super) async fn run(puller: Arc<Puller>) {
         }
         let remote = puller.links.remotes.get(&link);
         if let Err(error) = drop_outdated(&remote, &diverged).await {
-            diverged.iter().for_each(|step| step.fail(hindrance_of(&error)));
+            diverged.iter().for_each(|step| step.fail(failure_of(&error)));
         }
         diverged.retain(|step| divergence_of(step).is_some());
         diverged.sort_by_key(|step| step.source.broker);
@@ -85,7 +85,7 @@ fn divergence_of(step: &Step) -> Option<Divergence> {
     step.report(|pull| pull.divergence()).flatten()
 }
 
-/// Ends the attempts whose leader some broker there knows to be replaced.
+/// Ends the attempts whose leader some remote broker knows to be replaced.
 async fn drop_outdated(remote: &Remote, steps: &[Step]) -> Result<(), RemoteError> {
     let copies: Vec<_> = steps.iter().map(|step| step.copy.clone()).collect();
     let topics = topics_of(&copies);
@@ -99,7 +99,7 @@ async fn drop_outdated(remote: &Remote, steps: &[Step]) -> Result<(), RemoteErro
     for step in steps {
         let is_later = |view: &Metadata| match source_in(view, &step.copy) {
             Ok(source) => source != step.source && source.leader_epoch >= step.source.leader_epoch,
-            Err(hindrance) => matches!(hindrance, Hindrance::Stopped(_)),
+            Err(failure) => matches!(failure, PullFailure::Stopped(_)),
         };
         if views.iter().any(is_later) {
             step.wait("the brokers of the other cluster name different leaders");
@@ -108,17 +108,17 @@ async fn drop_outdated(remote: &Remote, steps: &[Step]) -> Result<(), RemoteErro
     Ok(())
 }
 
-/// Asks one leader there for confirmation, and proposes the cuts.
+/// Asks one remote leader for confirmation, and proposes the cuts.
 async fn cut_confirmed(puller: &Puller, link: &Link, remote: &Remote, steps: &[Step]) {
     let ends = match confirmed_ends(link, remote, steps).await {
         Ok(ends) => ends,
-        Err(error) => return steps.iter().for_each(|step| step.fail(hindrance_of(&error))),
+        Err(error) => return steps.iter().for_each(|step| step.fail(failure_of(&error))),
     };
     let mut cuts = Vec::new();
     for step in steps {
         let Some(divergence) = divergence_of(step) else { continue };
         match objection(link, step, divergence, ends.bound(step)) {
-            Some(hindrance) => step.fail(hindrance),
+            Some(failure) => step.fail(failure),
             None => cuts.push(cut(puller, step, divergence)),
         }
     }
@@ -141,21 +141,21 @@ fn objection(
     link: &Link,
     step: &Step,
     divergence: Divergence,
-    end_there: Result<Offset, RemoteError>,
-) -> Option<Hindrance> {
+    remote_end: Result<Offset, RemoteError>,
+) -> Option<PullFailure> {
     let Divergence { at, end, is_shorter, is_unrelated } = divergence;
     let lacks_id = step.source.topic_id.is_none() || step.copy.linked.remote_id.is_none();
-    Some(match end_there {
-        Err(RemoteError::Code(ResponseError::PolicyViolation)) => Hindrance::Stopped(format!(
+    Some(match remote_end {
+        Err(RemoteError::Code(ResponseError::PolicyViolation)) => PullFailure::Stopped(format!(
             "the other cluster lacks the records from offset {at} on, and the topic is closed there too, so nothing is \
              cut here; open one side with `strandline mirror promote`"
         )),
-        Err(error) => hindrance_of(&error),
-        Ok(end_there) if end_there < at || is_shorter && end_there >= end => {
-            Hindrance::Waiting("the other log has changed while it was compared".to_owned())
+        Err(error) => failure_of(&error),
+        Ok(remote_end) if remote_end < at || is_shorter && remote_end >= end => {
+            PullFailure::Waiting("the other log has changed while it was compared".to_owned())
         }
         // Without ids, only the records tell a topic from a later one of the same name.
-        Ok(_) if is_unrelated && lacks_id && link.kind == LinkKind::Kafka => Hindrance::Stopped(format!(
+        Ok(_) if is_unrelated && lacks_id && link.kind == LinkKind::Kafka => PullFailure::Stopped(format!(
             "the other cluster has none of the copied records, so the topic was probably created again there; \
              `strandline migrate start --again {}` replaces the copy",
             step.copy.partition.topic()

@@ -1,5 +1,5 @@
-//! The client's side of a fetch session (KIP-227): after the first request, only changed positions are sent, and only
-//! partitions with news are answered.
+//! The client's side of a fetch session (KIP-227): after the first request, only changed positions are sent, and the
+//! response has only the partitions that have changed.
 
 use crate::link::remote::{Isolation, RemoteError};
 use kafka_protocol::error::ResponseError::{
@@ -34,7 +34,7 @@ pub struct Position {
 
 /// The partitions of a response.
 #[derive(Debug, Default)]
-pub struct Answers {
+pub struct FetchedPartitions {
     pub partitions: BTreeMap<Key, PartitionData>,
     /// A partition that is missing has no error, and the same offsets as before.
     pub omits_unchanged: bool,
@@ -46,7 +46,7 @@ pub struct FetchSession {
     /// Number of the next request; 0 asks for a new session.
     epoch: i32,
     version: i16,
-    /// The positions that the broker knows, once it has answered the last request.
+    /// The positions that the broker knows, once it has responded to the last request.
     positions: BTreeMap<Key, Position>,
     /// Counts full requests. Each begins with another partition, because a broker reads them in order until the
     /// response is full.
@@ -100,13 +100,13 @@ impl FetchSession {
     }
 
     /// Takes the response to the last request. Partitions that were not asked for are dropped.
-    pub fn answered(&mut self, response: FetchResponse) -> Result<Answers, RemoteError> {
+    pub fn handle_response(&mut self, response: FetchResponse) -> Result<FetchedPartitions, RemoteError> {
         let was_incremental = self.epoch > 0;
         if let Some(error) = ResponseError::try_from_code(response.error_code) {
             (self.id, self.epoch) = (0, 0);
             return match error {
                 FetchSessionIdNotFound | InvalidFetchSessionEpoch | FetchSessionTopicIdError => {
-                    Ok(Answers::default())
+                    Ok(FetchedPartitions::default())
                 }
                 _ => Err(RemoteError::Code(error)),
             };
@@ -131,7 +131,7 @@ impl FetchSession {
         }
         // A throttled response leaves out partitions that have news.
         let omits_unchanged = was_incremental && goes_on && response.throttle_time_ms == 0;
-        Ok(Answers { partitions, omits_unchanged })
+        Ok(FetchedPartitions { partitions, omits_unchanged })
     }
 }
 
@@ -153,16 +153,16 @@ mod tests {
         let mut session = FetchSession::default();
         let response = || FetchResponse::default().with_session_id(9);
         assert_eq!(named(&session.request(12, wanted(&[(0, 0), (1, 0), (2, 0)]))), [0, 1, 2]);
-        assert!(!session.answered(response()).unwrap().omits_unchanged);
+        assert!(!session.handle_response(response()).unwrap().omits_unchanged);
         let request = session.request(12, wanted(&[(0, 0), (1, 5)]));
         assert_eq!((request.session_id, request.session_epoch, named(&request)), (9, 1, vec![1]));
         assert_eq!(request.forgotten_topics_data[0].partitions, [2]);
-        assert!(session.answered(response()).unwrap().omits_unchanged);
+        assert!(session.handle_response(response()).unwrap().omits_unchanged);
         session.request(12, wanted(&[(0, 0), (1, 5)]));
-        assert!(!session.answered(response().with_throttle_time_ms(1)).unwrap().omits_unchanged);
+        assert!(!session.handle_response(response().with_throttle_time_ms(1)).unwrap().omits_unchanged);
         session.request(12, wanted(&[(0, 0), (1, 5)]));
         let lost = FetchResponse::default().with_error_code(FetchSessionIdNotFound.code());
-        assert!(!session.answered(lost).unwrap().omits_unchanged);
+        assert!(!session.handle_response(lost).unwrap().omits_unchanged);
         let request = session.request(12, wanted(&[(0, 0), (1, 5)]));
         assert_eq!((request.session_id, request.session_epoch, named(&request)), (0, 0, vec![1, 0]));
     }

@@ -1,13 +1,13 @@
-//! Finds the leader there of each copied partition.
+//! Finds the remote leader of each copied partition.
 
 use super::Puller;
-use super::partition::{PartitionCopy, Source, hindrance_of};
+use super::partition::{PartitionCopy, Source, failure_of};
 use crate::link::remote::{Metadata, Remote, RemoteError};
 use kafka_protocol::error::ResponseError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::pull::Hindrance;
+use strandline_core::link::pull::PullFailure;
 use strandline_metadata::links::TopicMark;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time after which a chosen broker counts as silent.
 pub const BROKER_PATIENCE: Duration = Duration::from_secs(2);
-/// Key of the link's problem on the board.
+/// Key of the link's problem in the tracker.
 const PROBLEM: &str = "pull";
 
 pub async fn run(puller: Arc<Puller>) {
@@ -27,7 +27,7 @@ pub async fn run(puller: Arc<Puller>) {
     loop {
         let mut copies = puller.copies();
         if copies.is_empty() {
-            puller.links.board.set_problem(&puller.name, PROBLEM, None);
+            puller.links.tracker.set_problem(&puller.name, PROBLEM, None);
         }
         if Instant::now() >= all_at {
             all_at = Instant::now() + INTERVAL;
@@ -40,7 +40,7 @@ pub async fn run(puller: Arc<Puller>) {
             let broker = brokers.get(turn % brokers.len().max(1)).copied();
             let metadata = ask(&puller.links.remotes.get(&link), broker, &topics_of(&copies)).await;
             brokers = metadata.iter().flat_map(|metadata| metadata.brokers.keys().copied()).collect();
-            puller.links.board.set_problem(
+            puller.links.tracker.set_problem(
                 &puller.name,
                 PROBLEM,
                 metadata.as_ref().err().map(ToString::to_string),
@@ -48,7 +48,7 @@ pub async fn run(puller: Arc<Puller>) {
             let mut has_moved = false;
             for copy in &copies {
                 let found =
-                    metadata.as_ref().map_err(hindrance_of).and_then(|metadata| source_in(metadata, copy));
+                    metadata.as_ref().map_err(failure_of).and_then(|metadata| source_in(metadata, copy));
                 has_moved |= copy.locate(found);
             }
             if has_moved {
@@ -86,14 +86,14 @@ async fn ask(remote: &Remote, broker: Option<i32>, topics: &[&str]) -> Result<Me
 }
 
 /// Returns the leader that one broker's view names for a copy.
-pub fn source_in(metadata: &Metadata, copy: &PartitionCopy) -> Result<Source, Hindrance> {
-    let refused = |code| hindrance_of(&RemoteError::Code(code));
+pub fn source_in(metadata: &Metadata, copy: &PartitionCopy) -> Result<Source, PullFailure> {
+    let refused = |code| failure_of(&RemoteError::Code(code));
     let (name, number) = copy.key();
     let unknown = ResponseError::UnknownTopicOrPartition;
     let failure = || refused(metadata.failed.get(&*name).copied().unwrap_or(unknown));
     let topic = metadata.topics.get(&*name).ok_or_else(failure)?;
     if topic.id.zip(copy.linked.remote_id).is_some_and(|(found, known)| found != known) {
-        return Err(Hindrance::Stopped(TopicMark::Recreated.to_string()));
+        return Err(PullFailure::Stopped(TopicMark::Recreated.to_string()));
     }
     let partition = usize::try_from(number).ok().and_then(|index| topic.partitions.get(index));
     let partition = partition.ok_or_else(|| refused(unknown))?;

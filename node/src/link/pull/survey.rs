@@ -1,6 +1,6 @@
 //! The offsets of both logs with which a join begins.
 
-use super::partition::{Step, hindrance_of};
+use super::partition::{Step, failure_of};
 use super::session::Key;
 use crate::error::ServeError;
 use crate::link::remote::{CALL_TIMEOUT, EARLIEST, LATEST, RemoteError, Session};
@@ -23,10 +23,10 @@ const TAIL_BYTES_MAX: usize = 1 << 20;
 const TAIL_READS_MAX: usize = 64;
 /// Enough for all fillers with which a log may begin.
 const HEAD_BYTES: usize = 256 << 10;
-/// Number of logs here that are read at the same time.
+/// Number of local logs that are read at the same time.
 const READS_AT_ONCE: usize = 4;
 
-/// The offsets that a leader there has listed. -1: no record is as late as the timestamp.
+/// The offsets that a remote leader has listed. -1: no record is as late as the timestamp.
 pub(super) struct Listing(BTreeMap<Key, Result<Offset, RemoteError>>);
 
 /// The last batches of a log.
@@ -59,23 +59,23 @@ pub(super) async fn begin_joins(session: &Session, steps: &[Step]) -> Result<(),
             }
         };
         let both = || {
-            let start_there = starts.bound(step)?;
-            let end_there = ends.bound(step)?;
+            let remote_start = starts.bound(step)?;
+            let remote_end = ends.bound(step)?;
             let first = if since_ms.is_some() { firsts.get(step)? } else { Offset::ZERO };
             // Without a record that is late enough, the copy begins at the end.
-            let since = own.since.min(if first < Offset::ZERO { end_there } else { first });
-            Ok::<_, RemoteError>(Survey { start_there, end_there, since, ..own })
+            let since = own.since.min(if first < Offset::ZERO { remote_end } else { first });
+            Ok::<_, RemoteError>(Survey { remote_start, remote_end, since, ..own })
         };
         match both() {
             Ok(survey) => drop(step.report(|pull| pull.surveyed(survey))),
-            Err(error) => step.fail(hindrance_of(&error)),
+            Err(error) => step.fail(failure_of(&error)),
         }
     }
     Ok(())
 }
 
-/// Returns this side's offsets, and the time from which to copy if the log has yet to be started there. In that case
-/// `since` is the offset of its first record: a time never removes records that were copied.
+/// Returns this side's offsets, and the time from which to copy if the log has yet to be started at that time. In that
+/// case `since` is the offset of its first record: a time never removes records that were copied.
 async fn own_side(step: &Step) -> Result<(Survey, Option<i64>), ServeError> {
     let partition = &step.copy.partition;
     let epoch = step.copy.epoch;
@@ -89,7 +89,7 @@ async fn own_side(step: &Step) -> Result<(Survey, Option<i64>), ServeError> {
         None => Offset::ZERO,
     };
     let since_ms = since_ms.filter(|_| since > Offset::ZERO).map(|ms| ms.max(0));
-    Ok((Survey { start, end, tail, records_end, start_there: start, end_there: end, since }, since_ms))
+    Ok((Survey { start, end, tail, records_end, remote_start: start, remote_end: end, since }, since_ms))
 }
 
 /// Walks back from the end of `offsets` until it has passed `batches` batches with records that are not aborted.

@@ -1,4 +1,4 @@
-//! The way back of one partition, during one leader epoch.
+//! Reverse replication of one partition, during one leader epoch.
 //!
 //! ```text
 //!   survey ──▶ send a batch, fill a gap, or wait for records ──┐
@@ -8,12 +8,12 @@
 //!
 //! A stopped partition keeps trying, so it continues by itself when the cause is gone.
 
-use super::gaps::Gaps;
-use super::outbox::{Ask, PRODUCE_VERSIONS, UNANSWERED};
-use super::{Failure, HOLD_MAX_MS, READ_BYTES_MAX, WayBack, compute, fetch, log_start};
-use crate::link::board::Progress;
+use super::gaps::GapFiller;
+use super::outbox::{NO_RESPONSE, PRODUCE_VERSIONS, PartitionRequest};
+use super::{Failure, HOLD_MAX_MS, READ_BYTES_MAX, ReverseReplication, compute, fetch, log_start};
 use crate::link::losses;
 use crate::link::remote::{Remote, RemoteError, Target};
+use crate::link::tracker::Progress;
 use crate::partition::{CopyEnds, OwnBatches, Partition, ReadUpTo};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
@@ -22,7 +22,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use strandline_core::link::pull::Lag;
-use strandline_core::link::push::{Divergence, Outgoing, OwnLog, SequenceRefusal, Sequencer, Shape, Survey};
+use strandline_core::link::push::{
+    BatchFormat, Divergence, LocalLog, Outgoing, SequenceRefusal, Sequencer, Survey,
+};
 use strandline_metadata::Image;
 use strandline_metadata::links::LinkState;
 use strandline_metadata::transactions::ProducerIdentity;
@@ -34,7 +36,8 @@ use tokio::time::sleep;
 const READ_BYTES_MIN: usize = 16 << 10;
 /// The first version of Produce that allows zstd (KIP-110).
 const KNOWS_ZSTD: i16 = 7;
-/// Interval at which an idle partition reports, and at which it looks for records of other writers there.
+/// Interval at which an idle partition reports, and at which it looks for records of other writers on the remote
+/// cluster.
 const REPORT_MS: u64 = 1_000;
 const WATCH_MS: u64 = 5_000;
 /// Shortest and longest pause after a failure that passes by itself.
@@ -42,7 +45,7 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// Pause after a failure that needs an operator.
 const STOPPED_RETRY: Duration = Duration::from_secs(5);
-/// Most offsets that are filled because their records were deleted here before they were copied.
+/// Most offsets that are filled because their records were deleted locally before they were copied.
 const DELETED_MAX: i64 = 1_000_000;
 
 /// A partition that this node copies back. A change of any field starts a new task.
@@ -58,25 +61,25 @@ pub(super) struct Assignment {
 
 impl Assignment {
     /// The partition as the other cluster names it.
-    pub fn there(&self) -> (&Arc<str>, i32) {
+    pub fn remote_partition(&self) -> (&Arc<str>, i32) {
         (&self.topic, self.tp.partition.0)
     }
 }
 
 pub(super) struct Copier {
-    way: Arc<WayBack>,
+    replication: Arc<ReverseReplication>,
     of: Assignment,
     sequencer: Sequencer,
-    shape: Shape,
-    gaps: Gaps,
+    batch_format: BatchFormat,
+    gaps: GapFiller,
     lag: Lag,
-    /// The expected end of the log there.
+    /// The expected end of the remote log.
     position: Offset,
     /// Whether the copy may continue at `position` without a survey.
     is_surveyed: bool,
     /// The offset up to which the logs were seen to be equal. Only markers lie between it and `position`.
     equal_to: Option<Offset>,
-    /// The end there up to which strays have been counted.
+    /// The remote end up to which strays have been counted.
     strays_counted: Option<Offset>,
     read_bytes: usize,
     retry: Duration,
@@ -85,12 +88,12 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    pub fn new(way: Arc<WayBack>, of: Assignment) -> Self {
-        let now_ms = way.links.context.now_ms();
+    pub fn new(replication: Arc<ReverseReplication>, of: Assignment) -> Self {
+        let now_ms = replication.links.context.now_ms();
         Copier {
             sequencer: Sequencer::new(of.producer),
-            shape: Shape::default(),
-            gaps: Gaps::new(),
+            batch_format: BatchFormat::default(),
+            gaps: GapFiller::new(),
             lag: Lag::default(),
             position: of.opened_at,
             is_surveyed: false,
@@ -100,7 +103,7 @@ impl Copier {
             retry: RETRY_MIN,
             progressed_ms: now_ms,
             watched_ms: now_ms,
-            way,
+            replication,
             of,
         }
     }
@@ -115,14 +118,14 @@ impl Copier {
     }
 
     async fn step(&mut self) -> Result<(), Failure> {
-        let partition = self.way.links.broker.partition_or_error(self.of.tp)?;
+        let partition = self.replication.links.broker.partition_or_error(self.of.tp)?;
         let now_ms = self.now_ms();
         let ends = partition.copy_ends()?;
         if ends.leader_epoch != self.of.epoch {
             return Err(Failure::Waiting("the leader is changing".to_owned()));
         }
         if ends.is_settled {
-            self.lag.sighted(ends.high_watermark, now_ms);
+            self.lag.sample(ends.high_watermark, now_ms);
         }
         if !self.is_surveyed {
             return Box::pin(self.survey(&partition)).await;
@@ -133,19 +136,19 @@ impl Copier {
         if self.position >= ends.stable_end.unwrap_or(ends.high_watermark) {
             return self.idle(&partition, ends).await;
         }
-        while let Some(pause) = self.way.rate.pause() {
+        while let Some(pause) = self.replication.rate.pause() {
             sleep(pause).await;
         }
-        let way = self.way.clone();
-        let mut memory = reserve(&way, 2 * self.read_bytes).await;
+        let replication = self.replication.clone();
+        let mut memory = reserve(&replication, 2 * self.read_bytes).await;
         let own = partition
             .read_for_copy(self.of.epoch, self.position, self.read_bytes, ReadUpTo::StableEnd)
             .await?;
-        let shape = self.shape;
+        let batch_format = self.batch_format;
         let stamp = self.sequencer.stamp();
         let begins = self.sequencer.begins();
-        let next = move |own: OwnBatches| committed(&own).map(|log| shape.next(&log, stamp, begins));
-        let next = compute(&way.links, own.batches.len(), move || next(own)).await??;
+        let next = move |own: OwnBatches| committed(&own).map(|log| batch_format.next(&log, stamp, begins));
+        let next = compute(&replication.links, own.batches.len(), move || next(own)).await??;
         let kept = if let Some(Outgoing::Records { batch, .. }) = &next { batch.len() } else { 0 };
         drop(memory.split(memory.num_permits().saturating_sub(kept)));
         match next {
@@ -160,31 +163,35 @@ impl Copier {
         let bytes = batch.len();
         let position = self.position;
         self.read_bytes = (4 * bytes).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        self.way.rate.spend(bytes as u64, 0);
-        let refusal =
-            match self.way.outbox.ask(&*self.way.remote()?, self.of.there(), Ask::Append(batch)).await {
-                Ok(offset) if offset == position => {
-                    self.sequencer.appended(count);
-                    self.way.counters.bytes_out.fetch_add(bytes as u64, Relaxed);
-                    self.position = position.plus(count.into());
-                    self.equal_to = Some(self.position);
-                    self.progressed(partition);
-                    return Ok(());
-                }
-                Ok(_) | Err(RemoteError::Code(OutOfOrderSequenceNumber | DuplicateSequenceNumber)) => {
-                    SequenceRefusal::OutOfOrder
-                }
-                Err(RemoteError::Code(InvalidProducerEpoch | ProducerFenced)) => SequenceRefusal::Fenced,
-                Err(RemoteError::Code(UnknownProducerId)) => SequenceRefusal::UnknownProducer,
-                Err(RemoteError::Code(MessageTooLarge | RecordListTooLarge)) if count > 1 => {
-                    self.shape.too_large(bytes);
-                    return Ok(());
-                }
-                Err(error) => {
-                    self.sequencer.interrupted();
-                    return Err(error.into());
-                }
-            };
+        self.replication.rate.spend(bytes as u64, 0);
+        let refusal = match self
+            .replication
+            .outbox
+            .ask(&*self.replication.remote()?, self.of.remote_partition(), PartitionRequest::Append(batch))
+            .await
+        {
+            Ok(offset) if offset == position => {
+                self.sequencer.appended(count);
+                self.replication.counters.bytes_out.fetch_add(bytes as u64, Relaxed);
+                self.position = position.plus(count.into());
+                self.equal_to = Some(self.position);
+                self.progressed(partition);
+                return Ok(());
+            }
+            Ok(_) | Err(RemoteError::Code(OutOfOrderSequenceNumber | DuplicateSequenceNumber)) => {
+                SequenceRefusal::OutOfOrder
+            }
+            Err(RemoteError::Code(InvalidProducerEpoch | ProducerFenced)) => SequenceRefusal::Fenced,
+            Err(RemoteError::Code(UnknownProducerId)) => SequenceRefusal::UnknownProducer,
+            Err(RemoteError::Code(MessageTooLarge | RecordListTooLarge)) if count > 1 => {
+                self.batch_format.too_large(bytes);
+                return Ok(());
+            }
+            Err(error) => {
+                self.sequencer.interrupted();
+                return Err(error.into());
+            }
+        };
         self.sequencer.refused(refusal, position, self.now_ms());
         Err(Failure::Waiting(format!(
             "the other cluster has not appended the batch for offset {position} there"
@@ -193,7 +200,7 @@ impl Copier {
 
     /// Fills some of the next `count` offsets, and returns how many.
     async fn fill(&mut self, partition: &Partition, count: i64) -> Result<i64, Failure> {
-        let filled = Box::pin(self.gaps.fill(&self.way, &self.of, self.position, count)).await?;
+        let filled = Box::pin(self.gaps.fill(&self.replication, &self.of, self.position, count)).await?;
         (self.position, self.is_surveyed) = (self.position.plus(filled.count), filled.is_certain);
         if filled.count > 0 {
             self.progressed(partition);
@@ -210,12 +217,12 @@ impl Copier {
                 self.position
             )));
         }
-        let context = &self.way.links.context;
+        let context = &self.replication.links.context;
         if !is_consumed(&context.image(), self.of.tp, log_start) {
             losses::note_missed(context, self.of.tp, self.position..log_start, true).await?;
         }
         let filled = self.fill(partition, count).await?;
-        self.way.counters.missed_records.fetch_add(filled as u64, Relaxed);
+        self.replication.counters.missed_records.fetch_add(filled as u64, Relaxed);
         Ok(())
     }
 
@@ -230,36 +237,42 @@ impl Copier {
         if self.equal_to != Some(self.position) {
             self.is_surveyed = false;
         } else if self.now_ms() / WATCH_MS > self.watched_ms / WATCH_MS {
-            self.is_surveyed = self.end_there(&*self.way.remote()?).await? == self.position;
+            self.is_surveyed = self.remote_end(&*self.replication.remote()?).await? == self.position;
         }
         Ok(())
     }
 
-    async fn end_there(&mut self, remote: &Remote) -> Result<Offset, RemoteError> {
+    async fn remote_end(&mut self, remote: &Remote) -> Result<Offset, RemoteError> {
         self.watched_ms = self.now_ms();
-        let end = self.way.outbox.ask(remote, self.of.there(), Ask::End).await?;
-        if end < Offset::ZERO { Err(UNANSWERED) } else { Ok(end) }
+        let end =
+            self.replication.outbox.ask(remote, self.of.remote_partition(), PartitionRequest::End).await?;
+        if end < Offset::ZERO { Err(NO_RESPONSE) } else { Ok(end) }
     }
 
-    /// Finds the end of the log there, and compares the logs before it.
+    /// Finds the end of the remote log, and compares the logs before it.
     async fn survey(&mut self, partition: &Partition) -> Result<(), Failure> {
-        let way = self.way.clone();
+        let replication = self.replication.clone();
         let of = self.of.clone();
-        let remote = self.way.remote()?;
-        let there = (&*of.topic, of.tp.partition.0);
-        let end = self.end_there(&remote).await?;
-        let version =
-            remote.version::<ProduceRequest>(Target::Leader(there.0, there.1), PRODUCE_VERSIONS).await?;
-        self.shape.has_zstd = version >= KNOWS_ZSTD;
+        let remote = self.replication.remote()?;
+        let remote_partition = (&*of.topic, of.tp.partition.0);
+        let end = self.remote_end(&remote).await?;
+        let version = remote
+            .version::<ProduceRequest>(
+                Target::Leader(remote_partition.0, remote_partition.1),
+                PRODUCE_VERSIONS,
+            )
+            .await?;
+        self.batch_format.has_zstd = version >= KNOWS_ZSTD;
         self.equal_to = self.equal_to.filter(|equal_to| *equal_to <= end);
         let mut survey = Survey::new(of.producer.id, of.opened_at, self.equal_to, end);
         while let Some(from) = survey.wanted() {
-            let _memory = reserve(&way, 4 * READ_BYTES_MAX).await;
-            let (fetched, theirs) = match fetch(&way.links, &remote, there, from).await {
+            let _memory = reserve(&replication, 4 * READ_BYTES_MAX).await;
+            let (fetched, theirs) = match fetch(&replication.links, &remote, remote_partition, from).await {
                 Err(error @ RemoteError::Code(ResponseError::OffsetOutOfRange)) => {
-                    match log_start(&remote, there).await? {
+                    match log_start(&remote, remote_partition).await? {
                         start if start <= from => return Err(Failure::Waiting(error.to_string())),
-                        // Retention has removed the strays, but the records of their offsets are still missing there.
+                        // Retention has removed the strays, but the records of their offsets are still missing
+                        // remotely.
                         _ if self.strays_counted.is_some() => return Err(differs_at(from)),
                         start => survey.begins_at(start),
                     }
@@ -287,16 +300,16 @@ impl Copier {
             let bytes = fetched.len() + own.as_ref().map_or(0, |own| own.batches.len());
             let compare = move || {
                 let ours = own.as_ref().map(committed).transpose()?;
-                let here = match &ours {
-                    Some(batches) => OwnLog::Records { batches, is_compacted: ends.is_compacted },
-                    None if from < ends.log_start => OwnLog::Deleted(ends.log_start),
-                    None => OwnLog::Ended,
+                let local = match &ours {
+                    Some(batches) => LocalLog::Records { batches, is_compacted: ends.is_compacted },
+                    None if from < ends.log_start => LocalLog::Deleted(ends.log_start),
+                    None => LocalLog::Ended,
                 };
-                let compared = survey.take(&fetched, &theirs, here);
+                let compared = survey.take(&fetched, &theirs, local);
                 Ok::<_, Failure>((survey, compared))
             };
             let compared;
-            (survey, compared) = compute(&way.links, bytes, compare).await??;
+            (survey, compared) = compute(&replication.links, bytes, compare).await??;
             compared.map_err(|divergence| self.diverged(divergence, end))?;
         }
         let found = survey.finish();
@@ -319,7 +332,7 @@ impl Copier {
         }
         let before = self.strays_counted.replace(end);
         let new = before.map_or(strays, |before| end.get().saturating_sub(before.get()).max(0) as u64);
-        self.way.counters.stray_writes.fetch_add(new, Relaxed);
+        self.replication.counters.stray_writes.fetch_add(new, Relaxed);
         Failure::Diverged(format!(
             "another producer has written to the other cluster after the cutover, at offset {offset}; stop it, and see \
              its records with `strandline migrate strays`"
@@ -339,7 +352,7 @@ impl Copier {
         self.gaps.doubt();
         let is_given_up =
             matches!(failure, Failure::Diverged(_)) || self.now_ms() - self.progressed_ms > HOLD_MAX_MS;
-        if let Some(partition) = self.way.links.broker.partition(self.of.tp).filter(|_| is_given_up) {
+        if let Some(partition) = self.replication.links.broker.partition(self.of.tp).filter(|_| is_given_up) {
             let _ = partition.release_below(self.of.epoch, None);
         }
         let topic = self.of.topic.clone();
@@ -368,15 +381,15 @@ impl Copier {
             self.lag.acknowledged(self.position);
         }
         let complete_at_ms = self.lag.complete_at_ms().map(|at_ms| at_ms as i64);
-        self.way.links.board.update(self.of.tp, self.of.epoch, self.of.state, |progress| {
-            progress.end_there = self.equal_to;
+        self.replication.links.tracker.update(self.of.tp, self.of.epoch, self.of.state, |progress| {
+            progress.remote_end = self.equal_to;
             progress.complete_at_ms = progress.complete_at_ms.max(complete_at_ms);
             change(progress);
         });
     }
 
     fn now_ms(&self) -> u64 {
-        self.way.links.context.now_ms()
+        self.replication.links.context.now_ms()
     }
 }
 
@@ -393,8 +406,8 @@ fn differs_at(offset: Offset) -> Failure {
     ))
 }
 
-async fn reserve(way: &WayBack, bytes: usize) -> SemaphorePermit<'_> {
-    way.memory.acquire_many(bytes as u32).await.expect("the semaphore is never closed")
+async fn reserve(replication: &ReverseReplication, bytes: usize) -> SemaphorePermit<'_> {
+    replication.memory.acquire_many(bytes as u32).await.expect("the semaphore is never closed")
 }
 
 /// The committed records of a read of this node's log.

@@ -1,7 +1,7 @@
-//! Strays: committed records that others wrote there after the cutover. The partition's leader reads them, and appends
-//! them here on an operator's order.
+//! Strays: committed records that others wrote to the remote cluster after the cutover. The partition's leader reads
+//! them, and appends them locally on an operator's order.
 //!
-//! An idle partition polls the log end there every 5 s to notice them.
+//! An idle partition polls the remote log end every 5 s to notice them.
 
 use super::{fetch, log_start, opened_at};
 use crate::env::metadata::PROPOSE_DEADLINE;
@@ -12,7 +12,7 @@ use crate::partition::{Acks, Partition, ProduceCall, ProduceScope};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use std::time::Duration;
-use strandline_core::link::push::{Outgoing, Shape, strays_in};
+use strandline_core::link::push::{BatchFormat, Outgoing, strays_in};
 use strandline_metadata::links::{LinkKind, LinkTopicChange, LinkedTopic};
 use strandline_metadata::{Command, Image};
 use strandline_record::{
@@ -33,9 +33,9 @@ const APPEND_TIMEOUT_MS: u64 = 10_000;
 const STRAY_PRODUCER: i64 = 1 << 62;
 
 /// The strays of one call.
-struct Found {
+struct StrayBatches {
     batches: Vec<(BatchHeader, Bytes)>,
-    /// The offset there at which to continue; `None` at the end.
+    /// The remote offset at which to continue; `None` at the end.
     next: Option<Offset>,
 }
 
@@ -55,7 +55,8 @@ pub async fn read(
     })
 }
 
-/// Returns the first of `offsets` there that has a stray which was not added, or an open transaction. Any node can ask.
+/// Returns the first of the remote `offsets` that has a stray which was not added, or an open transaction. Any node can
+/// ask.
 pub async fn first(
     links: &Links,
     image: &Image,
@@ -73,8 +74,8 @@ pub async fn first(
     }
 }
 
-/// Appends the next strays here, and records that. A call that is repeated after a failure sends the same batches with
-/// the same sequence numbers, so none is stored twice.
+/// Appends the next strays locally, and records that. A call that is repeated after a failure sends the same batches
+/// with the same sequence numbers, so none is stored twice.
 pub async fn add(
     links: &Links,
     image: &Image,
@@ -93,8 +94,11 @@ pub async fn add(
         let mut from = header.base_offset();
         loop {
             let stamp = ProducerStamp { id, epoch, base_sequence: records };
-            let count = match Shape::default().next(&committed_in_log(batch, from, &[]).batches, stamp, false)
-            {
+            let count = match BatchFormat::default().next(
+                &committed_in_log(batch, from, &[]).batches,
+                stamp,
+                false,
+            ) {
                 None => break,
                 Some(Outgoing::Gap(count)) => count,
                 Some(Outgoing::Records { batch, count }) => {
@@ -121,8 +125,8 @@ pub async fn add(
 }
 
 async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<(), ServeError> {
-    let (response, answered) = oneshot::channel();
-    let call = ProduceCall::new(1, Box::new(move |mut results| drop(response.send(results.pop()))));
+    let (sender, receiver) = oneshot::channel();
+    let call = ProduceCall::new(1, Box::new(move |mut results| drop(sender.send(results.pop()))));
     let deadline_ms = links.context.now_ms() + APPEND_TIMEOUT_MS;
     partition.prepare_append().await;
     partition
@@ -135,7 +139,7 @@ async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<()
             call.completion(0),
         )
         .await;
-    match answered.await.ok().flatten().unwrap_or(Err(ServeError::Deposed)) {
+    match receiver.await.ok().flatten().unwrap_or(Err(ServeError::Deposed)) {
         // An earlier call has got further than the log remembers its batches.
         Ok(_) | Err(ServeError::OutOfOrderSequence(_)) => Ok(()),
         Err(error) => Err(error),
@@ -149,50 +153,50 @@ async fn find(
     tp: TopicPartition,
     from: Option<Offset>,
     until: Option<Offset>,
-) -> Result<Found, ServeError> {
+) -> Result<StrayBatches, ServeError> {
     let (Some((link, linked)), Some(topic), Some(agreed)) =
         (image.links.of_topic(tp.topic), image.topics.get(&tp.topic), image.partition(tp))
     else {
         return Err(ServeError::UnknownPartition);
     };
     if link.kind != LinkKind::Kafka || linked.state.pulls() {
-        return Ok(Found { batches: Vec::new(), next: None });
+        return Ok(StrayBatches { batches: Vec::new(), next: None });
     }
-    let equal_to = links.board.progress(tp, agreed.leader_epoch, linked.state).end_there;
+    let equal_to = links.tracker.progress(tp, agreed.leader_epoch, linked.state).remote_end;
     let known = [from, equal_to, linked.strays_added.get(&tp.partition).copied()];
     let first = known.into_iter().flatten().fold(opened_at(linked, tp), Offset::max);
     let remote = links.remotes.get(link);
-    let there = (&*topic.name, tp.partition.0);
+    let remote_partition = (&*topic.name, tp.partition.0);
     let writer = link.producer.map_or(ProducerId(-1), |producer| producer.id);
     let search = async {
         let mut from = first;
         let deadline = Instant::now() + SEARCH_TIME;
         while Instant::now() < deadline {
             if until.is_some_and(|until| from >= until) {
-                return Ok(Found { batches: Vec::new(), next: None });
+                return Ok(StrayBatches { batches: Vec::new(), next: None });
             }
-            let (fetched, committed) = match fetch(links, &remote, there, from).await {
+            let (fetched, committed) = match fetch(links, &remote, remote_partition, from).await {
                 Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => {
-                    match log_start(&remote, there).await? {
+                    match log_start(&remote, remote_partition).await? {
                         start if start > from => {
                             from = start;
                             continue;
                         }
-                        _ => return Ok(Found { batches: Vec::new(), next: None }),
+                        _ => return Ok(StrayBatches { batches: Vec::new(), next: None }),
                     }
                 }
                 fetched => fetched?,
             };
             if committed.is_empty() {
-                return Ok(Found { batches: Vec::new(), next: until.and(Some(from)) });
+                return Ok(StrayBatches { batches: Vec::new(), next: until.and(Some(from)) });
             }
             let batches: Vec<_> = strays_in(&fetched, &committed, writer).take(BATCHES_MAX).collect();
             if let Some(next) = batches.last().map(|(header, _)| header.next_offset()) {
-                return Ok(Found { batches, next: Some(next) });
+                return Ok(StrayBatches { batches, next: Some(next) });
             }
             from = committed.end();
         }
-        Ok::<_, RemoteError>(Found { batches: Vec::new(), next: Some(from) })
+        Ok::<_, RemoteError>(StrayBatches { batches: Vec::new(), next: Some(from) })
     };
     search.await.map_err(|error| ServeError::OtherCluster(error.to_string()))
 }

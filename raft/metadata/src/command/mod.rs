@@ -317,7 +317,7 @@ pub enum Command {
         max_bytes: u64,
     },
     /// Gives a producer the transactional id: creates it, or raises its epoch and aborts its open transaction. The
-    /// answer of this and the next four commands is `Response::Transaction`; `Fenced` and the like are variants of
+    /// response of this and the next four commands is `Response::Transaction`; `Fenced` and the like are variants of
     /// [`TransactionRejection`](crate::transactions::TransactionRejection).
     ///
     /// With `current`, the id's previous identity gets the present one without a change, and any other that is not
@@ -454,10 +454,10 @@ pub enum Command {
         here: Vec<Arc<str>>,
         there: Vec<Arc<str>>,
     },
-    /// Sets offsets that a group has committed there, without their leader epochs; a negative one removes the offset.
-    /// Partitions for which [`Links::shares_offsets`](crate::links::Links::shares_offsets) does not hold are skipped.
-    /// Rejected with `GroupRunsHere` if the group has moved here, or has members or pending offsets; with `Outdated` if
-    /// one of the topics or offsets has changed after `seen`; and for the limits of `CommitOffsets`.
+    /// Sets offsets that a group has committed remotely, without their leader epochs; a negative one removes the
+    /// offset. Partitions for which [`Links::shares_offsets`](crate::links::Links::shares_offsets) does not hold are
+    /// skipped. Rejected with `GroupRunsHere` if the group has moved here, or has members or pending offsets; with
+    /// `Outdated` if one of the topics or offsets has changed after `seen`; and for the limits of `CommitOffsets`.
     CopyOffsets {
         link: Arc<str>,
         group: Arc<str>,
@@ -472,7 +472,7 @@ pub enum Command {
     },
     /// Cuts a copied partition at `offset`, as an unclean election of its present leader: a new leader epoch, and an
     /// ISR of the leader alone. Records a [`Rewind`](crate::links::Rewind), lowers offsets and progress to the cut, and
-    /// answers with `Response::Partition`. Rejected with `NotCopied` unless the topic pulls or `offset` is below that
+    /// responds with `Response::Partition`. Rejected with `NotCopied` unless the topic pulls or `offset` is below that
     /// of a rewind that has not ended, `StalePartition` unless `leader_epoch` is current, `NoEligibleReplica` without a
     /// leader, and `Invalid` for a negative offset.
     RewindPartition {

@@ -34,9 +34,9 @@ pub const SKIPPED_SCHEMA_IDS: u32 = 10_000;
 /// A cluster becomes the primary when its last copy opens, and the mirror when its last open topic begins to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LinkRole {
-    /// That state is changed here.
+    /// That state is changed on this cluster.
     Primary,
-    /// That state comes from there.
+    /// That state comes from the remote cluster.
     Mirror,
 }
 
@@ -142,9 +142,9 @@ impl Links {
     }
 
     /// Whether the topic with this name and id there was open here, and was deleted here.
-    pub fn is_deleted_here(&self, link: &str, topic: &str, id_there: Option<Uuid>) -> bool {
+    pub fn is_deleted_here(&self, link: &str, topic: &str, remote_id: Option<Uuid>) -> bool {
         let is_noted =
             |id_there| self.has_note(link, &LinkNote::DeletedHere { topic: topic.into(), id_there });
-        is_noted(id_there) || is_noted(None)
+        is_noted(remote_id) || is_noted(None)
     }
 }

@@ -1,4 +1,4 @@
-//! A link: the other cluster, the login there, and what is copied.
+//! A link: the other cluster, the login at it, and what is copied.
 
 use crate::rejection::Rejection;
 use crate::transactions::ProducerIdentity;
@@ -12,15 +12,15 @@ pub const MAX_LINK_BYTES: usize = 512 << 10;
 /// Default of [`Link::quiet_ms`]. Below 10 s, because franz-go repeats a refused write only every 5 s.
 pub const DEFAULT_QUIET_MS: u64 = 8_000;
 
-/// The connection to another cluster, which is called *there*.
+/// The connection to another cluster, the *remote* one. Stored names call it `there`, and this cluster `here`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// 1 to [`MAX_LINK_NAME_BYTES`] characters of `a-z A-Z 0-9 . _ -`.
     pub name: Arc<str>,
     pub kind: LinkKind,
-    /// The other cluster's id, as its Metadata answers give it. It never changes, and no two links have the same.
+    /// The other cluster's id, as its Metadata responses give it. It never changes, and no two links have the same.
     pub cluster_id: Arc<str>,
-    /// Kafka listeners there, `host:port`.
+    /// Kafka listeners of the remote cluster, `host:port`.
     pub bootstrap: Vec<Arc<str>>,
     pub login: LinkLogin,
     pub topics: NameFilter,
@@ -33,13 +33,14 @@ pub struct Link {
     pub since_ms: Option<i64>,
     /// A topic that is deleted there is deleted here too.
     pub follow_deletes: bool,
-    /// `delete.retention.ms` of compacted topics is raised there during the first pass.
+    /// `delete.retention.ms` of compacted topics is raised remotely during the first pass.
     pub hold_deletes: bool,
-    /// The topics that were there when the link got its topic filter have been taken in. Until then, some may be missing.
+    /// The remote topics that existed when the link got its topic filter have been added. Until then, some may be
+    /// missing.
     pub is_listed: bool,
-    /// Time for which nothing must have been written there before a closing topic opens.
+    /// Time for which nothing must have been written remotely before a closing topic opens.
     pub quiet_ms: u64,
-    /// A rule there denies writes to topics that are open here.
+    /// A remote rule denies writes to topics that are open locally.
     pub fence: bool,
     /// Open topics are copied back; see [`Links::pushes`](super::Links::pushes).
     pub way_back: bool,
@@ -59,7 +60,7 @@ pub enum LinkKind {
     Strandline,
 }
 
-/// The way in which nodes log in there.
+/// The way in which nodes log in to the remote cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkLogin {
     /// The settings are part of the metadata. Without both, the connection is plain text and anonymous.
@@ -144,7 +145,7 @@ impl Link {
         }
     }
 
-    /// The client id of all requests to the other cluster, so that one quota there covers the link.
+    /// The client id of all requests to the other cluster, so that one remote quota covers the link.
     pub fn client_id(&self) -> String {
         format!("strandline-link-{}", self.name)
     }

@@ -50,7 +50,8 @@ pub const MAX_LINK_CHANGES: usize = 10_000;
 pub struct Links {
     pub by_name: Map<Arc<str>, Arc<Link>>,
     pub topics: Map<TopicId, Arc<LinkedTopic>>,
-    /// Link and id of each group that runs here, with the Raft index at which it came. All others run there.
+    /// Link and id of each group that runs on this cluster, with the Raft index at which it moved. All others run
+    /// remotely.
     pub groups: Map<(Arc<str>, Arc<str>), u64>,
     pub rewinds: Map<TopicPartition, Rewind>,
     /// By link; no set is empty.
@@ -63,15 +64,15 @@ pub struct Links {
 /// change, and remove it after undoing the change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LinkNote {
-    /// This access rule came from there.
+    /// This access rule came from the remote cluster.
     Rule(Acl),
-    /// The quotas of this entity came from there.
+    /// The quotas of this entity came from the remote cluster.
     Quota(QuotaEntity),
-    /// The credentials of this user came from there.
+    /// The credentials of this user came from the remote cluster.
     User(Arc<str>),
-    /// `delete.retention.ms` of this topic was raised there. `before`: the topic's own value, if it had one.
+    /// `delete.retention.ms` of this topic was raised remotely. `before`: the topic's own value, if it had one.
     HeldDeletes { topic: Arc<str>, before: Option<Arc<str>> },
-    /// A rule that denies writes to this topic was added there.
+    /// A rule that denies writes to this topic was added remotely.
     Fence { topic: Arc<str> },
     /// The role of this cluster. This note and the following ones need metadata version 8.
     Role(LinkRole),
@@ -86,7 +87,7 @@ pub enum LinkNote {
     /// A group's committed offsets on both sides when the link last compared them; -1 for none. `is_sent`: the link has
     /// written the one there.
     Offset { group: Arc<str>, partition: TopicPartition, there: Offset, here: Offset, is_sent: bool },
-    /// The settings of this group came from there. Needs metadata version 10.
+    /// The settings of this group came from the remote cluster. Needs metadata version 10.
     GroupConfigs(Arc<str>),
 }
 
@@ -164,7 +165,8 @@ impl Links {
         })
     }
 
-    /// Whether the group has moved here, so that its offsets go there and none come from there.
+    /// Whether the group has moved to this cluster, so that its offsets are sent to the remote one and not copied from
+    /// it.
     pub fn runs_here(&self, link: &Arc<str>, group: &Arc<str>) -> bool {
         self.groups.contains_key(&(link.clone(), group.clone()))
     }

@@ -1,4 +1,4 @@
-//! A topic's place in a link, and cuts of its partitions.
+//! A topic's state in a link, and cuts of its partitions.
 
 use super::{Link, LinkRejection};
 use serde::{Deserialize, Serialize};
@@ -20,11 +20,11 @@ pub const MAX_MARK_BYTES: usize = 1024;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LinkState {
-    /// Records come from there. Clients' writes are refused.
+    /// Records come from the remote cluster. Clients' writes are refused.
     Copying,
-    /// Records come from there until the ends match. Clients' writes wait.
+    /// Records come from the remote cluster until the ends match. Clients' writes wait.
     Closing,
-    /// Clients write here.
+    /// Clients write to this cluster.
     Open,
     /// The other side catches up. Clients' writes wait.
     Returning,
@@ -35,12 +35,12 @@ pub enum LinkState {
 pub struct LinkedTopic {
     /// Name of the link.
     pub link: Arc<str>,
-    /// The topic's id there; `None` if it is not known (brokers before Kafka 2.8 have no ids).
+    /// The topic's remote id; `None` if it is not known (brokers before Kafka 2.8 have no ids).
     pub remote_id: Option<Uuid>,
     pub state: LinkState,
     /// Unix time at which the topic got this state, for display.
     pub state_since_ms: i64,
-    /// Unix time before which records are not copied. A compacted topic gets none, nor does one created here.
+    /// Unix time before which records are not copied. A compacted topic gets none, nor does one created locally.
     pub since_ms: Option<i64>,
     /// Offsets whose batches become fillers, by an operator's order. At most [`MAX_SKIPPED`].
     pub skipped: BTreeSet<(PartitionId, Offset)>,
@@ -53,7 +53,7 @@ pub struct LinkedTopic {
     pub handed_over_at: Vec<Offset>,
     /// A promotion has opened the topic, and neither side has been seen to copy it since.
     pub is_promoted: bool,
-    /// The offset there below which the records of other writers have been added here (`migrate strays`).
+    /// The remote offset below which the records of other writers have been added locally (`migrate strays`).
     pub strays_added: BTreeMap<PartitionId, Offset>,
     /// False after `cutover --no-way-back`.
     pub way_back: bool,
@@ -64,11 +64,12 @@ pub struct LinkedTopic {
 /// A condition of a linked topic that needs an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicMark {
-    /// The topic was deleted there. Its records stay here.
+    /// The topic was deleted remotely. Its local records stay.
     Deleted,
-    /// The topic there has another id, or fewer partitions: it was deleted and created again.
+    /// The remote topic has another id, or fewer partitions: it was deleted and created again.
     Recreated,
-    /// The copy was further behind than `delete.retention.ms`, so deleted keys may be alive here. Copying goes on.
+    /// The copy was further behind than `delete.retention.ms`, so deleted keys may still have values locally. Copying
+    /// goes on.
     StaleKeys,
     /// Another reason to stop, in at most [`MAX_MARK_BYTES`] bytes.
     Stopped(Arc<str>),
@@ -98,7 +99,7 @@ pub struct Rewind {
 impl LinkState {
     pub const ALL: [Self; 4] = [Self::Copying, Self::Closing, Self::Open, Self::Returning];
 
-    /// Whether records come from there.
+    /// Whether records come from the remote cluster.
     pub fn pulls(self) -> bool {
         matches!(self, Self::Copying | Self::Closing)
     }
@@ -144,12 +145,12 @@ impl std::fmt::Display for LinkState {
 
 impl LinkedTopic {
     /// A topic that joins the link in this state.
-    pub fn new(link: &Link, remote_id: Option<Uuid>, state: LinkState, now_ms: i64) -> Self {
+    pub fn new(link: &Link, remote_id: Option<Uuid>, state: LinkState, wall_ms: i64) -> Self {
         Self {
             link: link.name.clone(),
             remote_id,
             state,
-            state_since_ms: now_ms,
+            state_since_ms: wall_ms,
             since_ms: link.since_ms.filter(|_| state.pulls()),
             skipped: BTreeSet::new(),
             mark: None,
@@ -163,8 +164,8 @@ impl LinkedTopic {
     }
 
     /// The same topic in another state.
-    pub fn in_state(&self, state: LinkState, now_ms: i64) -> Self {
-        Self { state, state_since_ms: now_ms, ..self.clone() }
+    pub fn in_state(&self, state: LinkState, wall_ms: i64) -> Self {
+        Self { state, state_since_ms: wall_ms, ..self.clone() }
     }
 
     /// Whether a mark forbids copying, in either direction.

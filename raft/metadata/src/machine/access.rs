@@ -1,7 +1,7 @@
 //! AlterCredentials, AlterAcls.
 
-use super::access_order::{self, Subject};
-use super::store::Applied;
+use super::access_order::{self, AccessItem};
+use super::store::CommandResult;
 use crate::access::{Acl, CredentialChange, MAX_ACCESS_CHANGES, MAX_ACLS, MAX_USERS, is_reserved};
 use crate::command::{ProposalOrder, Rejection, Response};
 use crate::image::{Delta, Image};
@@ -14,7 +14,7 @@ pub(super) fn alter_credentials(
     changes: &[CredentialChange],
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check_count(changes.len())?;
     changes.iter().try_for_each(CredentialChange::check)?;
     let mut users = image.users.clone();
@@ -50,7 +50,7 @@ pub(super) fn alter_acls(
     remove: &[Acl],
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check_count(add.len() + remove.len())?;
     add.iter().try_for_each(Acl::check)?;
     let mut acls = image.acls.clone();
@@ -65,7 +65,7 @@ pub(super) fn alter_acls(
     }
     image.acls = acls;
     image.access_changed_at = image.index;
-    access_order::record(image, order, add.iter().chain(remove).map(Subject::Rule));
+    access_order::record(image, order, add.iter().chain(remove).map(AccessItem::Rule));
     delta.acls = true;
     Ok(Response::Done)
 }

@@ -13,7 +13,7 @@ const CHANGES_KEPT: usize = crate::access::MAX_ACCESS_CHANGES;
 
 /// An item that is changed as a whole.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Subject<'a> {
+pub(super) enum AccessItem<'a> {
     Credentials(&'a str),
     /// The removal of a user's last credential. A rule for the user that was ordered before must not appear after
     /// it.
@@ -21,47 +21,46 @@ pub(super) enum Subject<'a> {
     Rule(&'a Acl),
 }
 
-impl Subject<'_> {
-    /// Two subjects with one checksum only cause a rejection that was not necessary.
+impl AccessItem<'_> {
+    /// Two items with one checksum only cause a rejection that was not necessary.
     fn checksum(self) -> u64 {
         let (kind, bytes) = match self {
-            Subject::Credentials(user) => (0, user.as_bytes().to_vec()),
-            Subject::Removal(user) => (1, user.as_bytes().to_vec()),
-            Subject::Rule(acl) => (2, postcard::to_stdvec(acl).expect("a rule can be encoded")),
+            AccessItem::Credentials(user) => (0, user.as_bytes().to_vec()),
+            AccessItem::Removal(user) => (1, user.as_bytes().to_vec()),
+            AccessItem::Rule(acl) => (2, postcard::to_stdvec(acl).expect("a rule can be encoded")),
         };
         crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &[&[kind], &bytes[..]].concat())
     }
 }
 
-impl std::fmt::Display for Subject<'_> {
+impl std::fmt::Display for AccessItem<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Subject::Credentials(user) | Subject::Removal(user) => write!(f, "user {user}"),
-            Subject::Rule(acl) => write!(f, "a rule of {} for {}", acl.principal, acl.name),
+            AccessItem::Credentials(user) | AccessItem::Removal(user) => write!(f, "user {user}"),
+            AccessItem::Rule(acl) => write!(f, "a rule of {} for {}", acl.principal, acl.name),
         }
     }
 }
 
 /// Rejects a command that could undo a newer change.
 pub(super) fn check(image: &Image, order: &ProposalOrder, command: &Command) -> Result<(), Rejection> {
-    let subjects: Vec<Subject<'_>> = match command {
+    let items: Vec<AccessItem<'_>> = match command {
         Command::AlterCredentials { changes } => {
-            changes.iter().map(|change| Subject::Credentials(&change.user)).collect()
+            changes.iter().map(|change| AccessItem::Credentials(&change.user)).collect()
         }
         Command::AlterAcls { add, remove } => {
             let users = add.iter().filter_map(|acl| acl.principal.strip_prefix("User:"));
             let users: BTreeSet<&str> = users.collect();
-            let rules = add.iter().chain(remove).map(Subject::Rule);
-            rules.chain(users.into_iter().map(Subject::Removal)).collect()
+            let rules = add.iter().chain(remove).map(AccessItem::Rule);
+            rules.chain(users.into_iter().map(AccessItem::Removal)).collect()
         }
         _ => return Ok(()),
     };
     let AccessChanges { latest, forgotten } = &image.access_changes;
-    let is_late = |subject: &&Subject<'_>| {
-        latest.get(&subject.checksum()).is_some_and(|origin| is_newer(origin, order))
-    };
-    let changed = match subjects.iter().find(is_late) {
-        Some(subject) => subject.to_string(),
+    let is_late =
+        |item: &&AccessItem<'_>| latest.get(&item.checksum()).is_some_and(|origin| is_newer(origin, order));
+    let changed = match items.iter().find(is_late) {
+        Some(item) => item.to_string(),
         None if *forgotten > order.seen => "users or rules".to_owned(),
         None => return Ok(()),
     };
@@ -75,12 +74,12 @@ pub(super) fn check(image: &Image, order: &ProposalOrder, command: &Command) -> 
 pub(super) fn record<'a>(
     image: &mut Image,
     order: Option<&ProposalOrder>,
-    subjects: impl Iterator<Item = Subject<'a>>,
+    items: impl Iterator<Item = AccessItem<'a>>,
 ) {
     let (proposer, sequence) = order.map_or((0, 0), |order| (order.proposer, order.sequence));
     let origin = CommitOrigin { proposer, sequence, index: image.index };
     let AccessChanges { latest, forgotten } = &mut image.access_changes;
-    subjects.for_each(|subject| latest.insert_mut(subject.checksum(), origin));
+    items.for_each(|item| latest.insert_mut(item.checksum(), origin));
     if latest.size() <= 2 * CHANGES_KEPT {
         return;
     }
@@ -89,12 +88,12 @@ pub(super) fn record<'a>(
     let first_kept = indices[indices.len() - CHANGES_KEPT];
     *forgotten = indices.into_iter().rfind(|index| *index < first_kept).unwrap_or(*forgotten);
     let kept = latest.iter().filter(|(_, origin)| origin.index >= first_kept);
-    *latest = kept.map(|(subject, origin)| (*subject, *origin)).collect();
+    *latest = kept.map(|(item, origin)| (*item, *origin)).collect();
 }
 
-/// The subjects of a change of credentials, after it has been applied.
-pub(super) fn changed<'a>(image: &Image, changes: &'a [CredentialChange]) -> Vec<Subject<'a>> {
+/// The items of a change of credentials, after it has been applied.
+pub(super) fn changed<'a>(image: &Image, changes: &'a [CredentialChange]) -> Vec<AccessItem<'a>> {
     let removed = changes.iter().filter(|change| image.users.get(&change.user).is_none());
-    let removed = removed.map(|change| Subject::Removal(&change.user));
-    changes.iter().map(|change| Subject::Credentials(&change.user)).chain(removed).collect()
+    let removed = removed.map(|change| AccessItem::Removal(&change.user));
+    changes.iter().map(|change| AccessItem::Credentials(&change.user)).chain(removed).collect()
 }

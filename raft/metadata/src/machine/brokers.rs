@@ -5,7 +5,7 @@
 //! strictly increase. Two brokers may register in one entry and have equal epochs; epochs are only compared
 //! for the same broker.
 
-use super::store::{Applied, current_broker, keeps_candidates, put_partition, settings};
+use super::store::{CommandResult, current_broker, keeps_candidates, put_partition, settings};
 use super::{election, replication};
 use crate::broker_state::{BrokerState, RecordedState};
 use crate::command::{Rejection, Response};
@@ -33,7 +33,7 @@ pub(super) fn register(
     registration: Registration<'_>,
     clean_epoch: Option<BrokerEpoch>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let cluster = image.cluster_id.expect("decide() checked that the cluster is formed");
     if cluster_id != cluster {
         return Err(Rejection::WrongCluster(cluster));
@@ -82,7 +82,7 @@ pub(super) fn register(
 }
 
 /// Fences a broker, and elects other leaders for its partitions in the same command.
-pub(super) fn fence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: &mut Delta) -> Applied {
+pub(super) fn fence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: &mut Delta) -> CommandResult {
     let broker = current_broker(image, id, epoch)?;
     if broker.fenced {
         return Ok(Response::Done);
@@ -95,7 +95,12 @@ pub(super) fn fence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: 
     Ok(Response::Done)
 }
 
-pub(super) fn unfence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: &mut Delta) -> Applied {
+pub(super) fn unfence(
+    image: &mut Image,
+    id: BrokerId,
+    epoch: BrokerEpoch,
+    delta: &mut Delta,
+) -> CommandResult {
     let broker = current_broker(image, id, epoch)?;
     if !broker.fenced {
         return Ok(Response::Done);
@@ -125,7 +130,7 @@ pub(super) fn set_listeners(
     epoch: BrokerEpoch,
     listeners: &[BrokerListener],
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     current_broker(image, id, epoch)?;
     if listeners.is_empty() {
         image.listeners.remove(&id);
@@ -136,7 +141,12 @@ pub(super) fn set_listeners(
     Ok(Response::Done)
 }
 
-pub(super) fn set_draining(image: &mut Image, id: BrokerId, draining: bool, delta: &mut Delta) -> Applied {
+pub(super) fn set_draining(
+    image: &mut Image,
+    id: BrokerId,
+    draining: bool,
+    delta: &mut Delta,
+) -> CommandResult {
     let broker = image.brokers.get(&id).cloned().ok_or(Rejection::UnknownBroker(id))?;
     if broker.draining != draining {
         put_broker(image, Broker { draining, ..Broker::clone(&broker) }, delta);
@@ -150,7 +160,7 @@ pub(super) fn set_slow(
     change: SlowChange,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let registered_at = image.brokers.get(&id).ok_or(Rejection::UnknownBroker(id))?.epoch.0;
     let known = image.slow.get(&id).copied();
     let changed = known.map_or(registered_at, |known| known.changed_at);
@@ -188,7 +198,7 @@ pub(super) fn set_state(
     recorded: RecordedState,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let broker = image.brokers.get(&id).ok_or(Rejection::UnknownBroker(id))?;
     let fenced_at = image.fenced_at.get(&id).copied().unwrap_or(0);
     let changed = fenced_at.max(broker.epoch.0);
@@ -211,7 +221,7 @@ pub(super) fn set_state(
 
 /// Also rejected while the broker is a reassignment target, and in the entry that registered it, so that its
 /// epoch is never used twice.
-pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mut Delta) -> Applied {
+pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mut Delta) -> CommandResult {
     let broker = image.brokers.get(&id).ok_or(Rejection::UnknownBroker(id))?;
     if !broker.fenced {
         return Err(Rejection::BrokerNotFenced(id));

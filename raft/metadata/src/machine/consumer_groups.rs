@@ -5,7 +5,7 @@
 //! coordinator, a partition gets a new owner only after it is agreed that the old one has given it up.
 
 use super::groups;
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::consumer_group::{ConsumerGroup, ConsumerGroupChange};
 use crate::group_bytes::consumer_cost;
@@ -21,7 +21,7 @@ pub(super) fn alter(
     expected: Option<u64>,
     change: &ConsumerGroupChange,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
     image.check_not_share_group(id)?;
     if image.groups.get(id).is_some_and(|classic| !classic.members.is_empty()) {

@@ -1,7 +1,7 @@
 //! Leader election ("elect" in `ops/docs/internals/replication.md`), ElectLeader, ElectCompared, RecoverPartition and
 //! ReplicaDamaged.
 
-use super::store::{Applied, current_broker, find_partition, put_partition, settings, stale};
+use super::store::{CommandResult, current_broker, find_partition, put_partition, settings, stale};
 use super::transactions::abort_after_election;
 use crate::command::{Election, Rejection, Response};
 use crate::configs::{self, FlushMode};
@@ -77,7 +77,7 @@ pub(super) fn elect_leader(
     tp: TopicPartition,
     kind: Election,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_partition(image, tp)?;
     match kind {
         Election::Preferred => {
@@ -169,7 +169,7 @@ pub(super) fn elect_compared(
     partition_epoch: PartitionEpoch,
     (leader, broker_epoch): (BrokerId, BrokerEpoch),
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
     if first_alive(image, &partition, |b| partition.elr.contains(&b)).is_none() {
         return Err(Rejection::NoEligibleReplica);
@@ -192,7 +192,7 @@ pub(super) fn recover(
     (leader, broker_epoch): (BrokerId, BrokerEpoch),
     ordered: bool,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
     let all_run = image.metadata_version >= LOG_COMPARISON_SINCE
         && partition.replicas.iter().all(|id| image.is_alive(*id) || image.is_new_replica(tp, *id));
@@ -216,7 +216,7 @@ pub(super) fn replica_damaged(
     tp: TopicPartition,
     from: Offset,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     current_broker(image, id, epoch)?;
     let mut partition = find_partition(image, tp)?;
     if !partition.replicas.contains(&id) {

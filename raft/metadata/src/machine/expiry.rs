@@ -9,7 +9,7 @@
 //! A group without members and offsets is removed too. An offset that an open transaction is about to replace stays,
 //! and so does its group. `share::expire` has the rules for share groups.
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::Response;
 use crate::image::{Delta, Image};
 use crate::subscription::{Subscription, subscription};
@@ -25,7 +25,7 @@ pub(super) fn expire(
     elapsed_ms: u64,
     retention_ms: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let until = image.offset_clock.count(clock_ms, elapsed_ms, image.index, retention_ms)?;
     let Some(until) = until else { return Ok(Response::Done) };
 

@@ -6,7 +6,7 @@
 //!        └──────────────────────── next rebalance ──────────────────────┘
 //! ```
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{ProposalOrder, Rejection, Response};
 use crate::group_bytes::classic_cost;
 use crate::image::{Delta, Group, GroupMember, Image};
@@ -36,7 +36,7 @@ pub(super) fn put_generation(
     expected: Option<Generation>,
     next: &Group,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check_group_id(id).map_err(Rejection::InvalidName)?;
     image.check_not_share_group(id)?;
     let other = image.consumer_groups.get(id);
@@ -69,7 +69,7 @@ pub(super) fn put_assignment(
     generation: Generation,
     assignments: &BTreeMap<Arc<str>, Arc<[u8]>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut group = group_at_generation(image, id, generation)?;
     if group.assigned {
         return Err(Rejection::AlreadyAssigned);
@@ -94,7 +94,7 @@ pub(super) fn replace_member(
     (from, to): (&Arc<str>, &Arc<str>),
     member: &GroupMember,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut group = group_at_generation(image, id, generation)?;
     if !group.assigned {
         return Err(Rejection::RebalanceInProgress);
@@ -125,7 +125,7 @@ pub(super) fn delete(
     id: &Arc<str>,
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if image.share_groups.contains_key(id) {
         return super::share::delete(image, id, delta);
     }

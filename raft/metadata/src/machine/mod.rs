@@ -71,7 +71,7 @@ use crate::image::{Delta, Image};
 use crate::version::{
     BALANCING_SINCE, INTENDED_REPLICAS_SINCE, MetadataVersion, NODE_TOPIC_DEFAULTS_SINCE, OFFSET_EXPIRY_SINCE,
 };
-use store::Applied;
+use store::CommandResult;
 use transactions::Sender;
 
 /// Largest block of producer ids that one command allocates.
@@ -114,7 +114,7 @@ fn decide(
     command: &Command,
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if let Command::FormCluster { cluster_id, now_ms, metadata_version } = command {
         if image.cluster_id.is_some() {
             return Err(Rejection::AlreadyFormed);
@@ -312,7 +312,7 @@ fn decide(
     }
 }
 
-fn set_metadata_version(image: &mut Image, version: MetadataVersion, delta: &mut Delta) -> Applied {
+fn set_metadata_version(image: &mut Image, version: MetadataVersion, delta: &mut Delta) -> CommandResult {
     if version < image.metadata_version {
         return Err(Rejection::Invalid(format!(
             "metadata version {} is in use and cannot be lowered to {version}",
@@ -336,7 +336,7 @@ fn set_metadata_version(image: &mut Image, version: MetadataVersion, delta: &mut
     Ok(Response::Done)
 }
 
-fn allocate_producer_ids(image: &mut Image, count: u32) -> Applied {
+fn allocate_producer_ids(image: &mut Image, count: u32) -> CommandResult {
     if count == 0 || count > MAX_PRODUCER_ID_BLOCK {
         return Err(Rejection::Invalid(format!(
             "a block must have 1 to {MAX_PRODUCER_ID_BLOCK} producer ids"

@@ -1,6 +1,6 @@
 //! AlterNodeConfigs.
 
-use super::store::Applied;
+use super::store::CommandResult;
 use super::topics;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image, TopicConfigs};
@@ -17,7 +17,7 @@ pub(super) fn alter(
     set: &TopicConfigs,
     unset: &BTreeSet<Arc<str>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if let Some(id) = node.filter(|id| image.brokers.get(id).is_none()) {
         return Err(Rejection::UnknownBroker(id));
     }

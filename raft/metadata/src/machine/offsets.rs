@@ -2,7 +2,7 @@
 //! that a member that was replaced meanwhile cannot change a group's offsets.
 
 use super::order::{is_newer, origin};
-use super::store::Applied;
+use super::store::CommandResult;
 use super::{groups, transactions};
 use crate::command::{CommitMember, ProposalOrder, Rejection, Response};
 use crate::consumer_group::ConsumerGroup;
@@ -42,7 +42,7 @@ pub(super) fn commit(
     offsets: &[(TopicPartition, CommittedOffset)],
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
     image.check_not_share_group(id)?;
     if let Some(group) = image.consumer_groups.get(id) {
@@ -226,7 +226,7 @@ pub(super) fn delete(
     partitions: &[TopicPartition],
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
     let subscription = subscription(image, id);

@@ -1,7 +1,7 @@
 //! AlterPartition, SetReplicas, SetReassignment.
 
 use super::election;
-use super::store::{Applied, current_broker, find_partition, put_partition, settings, stale};
+use super::store::{CommandResult, current_broker, find_partition, put_partition, settings, stale};
 use crate::command::{Rejection, Response};
 use crate::configs::TopicSettings;
 use crate::image::{Delta, Image};
@@ -19,7 +19,7 @@ pub(super) fn alter(
     (leader_epoch, partition_epoch): (LeaderEpoch, PartitionEpoch),
     isr: &BTreeMap<BrokerId, BrokerEpoch>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_partition(image, tp)?;
     if partition.leader_epoch != leader_epoch || partition.partition_epoch != partition_epoch {
         return Err(stale(&partition));
@@ -71,7 +71,7 @@ pub(super) fn set_replicas(
     partition_epoch: PartitionEpoch,
     replicas: &[BrokerId],
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_partition(image, tp)?;
     if partition.partition_epoch != partition_epoch {
         return Err(stale(&partition));
@@ -125,7 +125,7 @@ pub(super) fn plan_reassignment(
     tp: TopicPartition,
     target: Option<&[BrokerId]>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if image.metadata_version >= GIVEN_UP_REPLICAS_SINCE
         && let Some(target) = target
     {
@@ -149,7 +149,7 @@ pub(super) fn set_reassignment(
     tp: TopicPartition,
     target: Option<&[BrokerId]>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_partition(image, tp)?;
     if let Some(target) = target {
         check_replicas(image, target, &partition.replicas)?;

@@ -1,6 +1,6 @@
 //! AlterQuotas.
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::quotas::{MAX_ENTITIES, QuotaEntity, check};
@@ -13,7 +13,7 @@ pub(super) fn alter(
     entity: &QuotaEntity,
     changes: &BTreeMap<Arc<str>, Option<u64>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check(entity, changes)?;
     let known = image.quotas.get(entity);
     if known.is_none() && image.quotas.size() >= MAX_ENTITIES {
@@ -43,7 +43,11 @@ mod tests {
         QuotaEntity { user: None, client_id: Some(QuotaName::Named("c".into())) }
     }
 
-    fn change(image: &mut Image, entity: &QuotaEntity, changes: &[(&str, Option<u64>)]) -> (Applied, bool) {
+    fn change(
+        image: &mut Image,
+        entity: &QuotaEntity,
+        changes: &[(&str, Option<u64>)],
+    ) -> (CommandResult, bool) {
         let changes = changes.iter().map(|(key, rate)| (Arc::from(*key), *rate)).collect();
         let mut delta = Delta::default();
         let applied = alter(image, entity, &changes, &mut delta);

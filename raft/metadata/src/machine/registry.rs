@@ -3,7 +3,7 @@
 //! Each command carries `seen`, the index of the image by which its proposer judged. It is `Outdated` if its subject
 //! or the settings in force have changed since. Its own effect is such a change, so a second copy does nothing.
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::registry::{
@@ -33,7 +33,7 @@ pub(super) fn register(
     seen: u64,
     max_bytes: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     subject.check().map_err(Refusal::InvalidSubject)?;
     let registry = &image.registry;
     check_unchanged(registry.changed_at(subject), seen)?;
@@ -154,7 +154,7 @@ pub(super) fn delete(
     permanent: bool,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let registry = &image.registry;
     check_unchanged(registry.changed_at(subject), seen)?;
     let mut draft = Draft::of(image);
@@ -222,7 +222,7 @@ pub(super) fn alter_scope(
     seen: u64,
     max_bytes: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     scope.check_scope().map_err(Refusal::InvalidSubject)?;
     let registry = &image.registry;
     check_unchanged(registry.changed_at(scope), seen)?;

@@ -13,10 +13,10 @@
 //! current. OrderReassignment pins the partition, and SetPlacementRule pins or releases it.
 
 use super::partitions;
-use super::store::{Applied, existing_partition, find_partition, put_partition, stale};
+use super::store::{CommandResult, existing_partition, find_partition, put_partition, stale};
 use crate::balancing::PlacementRule;
 use crate::command::{Rejection, Response};
-use crate::image::{BeforeOrder, Delta, Image, Partition, Replication, Topic};
+use crate::image::{BeforeReassignment, Delta, Image, Partition, Replication, Topic};
 use crate::version::{AWAITED_REPLICAS_SINCE, BALANCING_SINCE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) fn set_replication(
     partition: Option<PartitionId>,
     replicas: u32,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let known = image.topics.get(&topic).cloned().ok_or(Rejection::UnknownTopic)?;
     check_count(replicas as usize)?;
     let mut next = recorded(image, topic);
@@ -112,7 +112,7 @@ pub(super) fn order_reassignment(
     tp: TopicPartition,
     target: Option<&[BrokerId]>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let before = find_partition(image, tp)?;
     let topic = image.topics.get(&tp.topic).cloned().ok_or(Rejection::UnknownTopic)?;
     let mut next = recorded(image, tp.topic);
@@ -124,7 +124,7 @@ pub(super) fn order_reassignment(
                 image.given_up.insert_mut(tp, target.len() as u32);
             }
             let response = partitions::set_reassignment(image, tp, Some(target), delta)?;
-            let order = BeforeOrder { replicas: before.replicas, intended: next.of(tp.partition) };
+            let order = BeforeReassignment { replicas: before.replicas, intended: next.of(tp.partition) };
             if image.partition(tp).is_some_and(|partition| partition.reassignment.is_some()) {
                 // A second order replaces the first one, which nobody has cancelled: both are undone together.
                 next.ordered.entry(tp.partition).or_insert(order);
@@ -165,7 +165,7 @@ pub(super) fn rebalance(
     target: &[BrokerId],
     rule: PlacementRule,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let partition = existing_partition(image, tp)?;
     if partition.partition_epoch != partition_epoch {
         return Err(stale(partition));
@@ -181,7 +181,7 @@ pub(super) fn set_placement_rule(
     partitions: &[TopicPartition],
     rule: PlacementRule,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let partitions: BTreeSet<TopicPartition> = partitions.iter().copied().collect();
     for &tp in &partitions {
         existing_partition(image, tp)?;
@@ -212,7 +212,12 @@ pub(super) fn end_order(image: &mut Image, tp: TopicPartition, delta: &mut Delta
 }
 
 /// A cordoned broker keeps what it has and gets no new replicas.
-pub(super) fn set_cordoned(image: &mut Image, id: BrokerId, cordoned: bool, delta: &mut Delta) -> Applied {
+pub(super) fn set_cordoned(
+    image: &mut Image,
+    id: BrokerId,
+    cordoned: bool,
+    delta: &mut Delta,
+) -> CommandResult {
     if image.brokers.get(&id).is_none() {
         return Err(Rejection::UnknownBroker(id));
     }
@@ -223,7 +228,12 @@ pub(super) fn set_cordoned(image: &mut Image, id: BrokerId, cordoned: bool, delt
     Ok(Response::Done)
 }
 
-pub(super) fn set_standby(image: &mut Image, id: BrokerId, standby: bool, delta: &mut Delta) -> Applied {
+pub(super) fn set_standby(
+    image: &mut Image,
+    id: BrokerId,
+    standby: bool,
+    delta: &mut Delta,
+) -> CommandResult {
     if image.brokers.get(&id).is_none() {
         return Err(Rejection::UnknownBroker(id));
     }

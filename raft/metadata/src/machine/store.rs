@@ -10,7 +10,7 @@ use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, PartitionEpoch, TopicPartition};
 
 /// Result of one command.
-pub(super) type Applied = Result<Response, Rejection>;
+pub(super) type CommandResult = Result<Response, Rejection>;
 
 /// Returns the broker if `epoch` is its current registration.
 pub(super) fn current_broker(

@@ -1,6 +1,6 @@
 //! The commands of tiered storage, and the rules that it adds to commands about topics.
 
-use super::store::{Applied, existing_partition, stale};
+use super::store::{CommandResult, existing_partition, stale};
 use crate::command::{Rejection, Response, tp};
 use crate::configs::{REMOTE_DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, invalid, is_set, is_tiered};
 use crate::image::{Delta, Image, Topic, TopicConfigs};
@@ -8,7 +8,7 @@ use crate::tier::{DeletedTier, MAX_TIER_BYTES, RemoteLog, TierCommand};
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, Offset, TierId, TopicId, TopicPartition};
 
-pub(super) fn decide(image: &mut Image, command: &TierCommand, delta: &mut Delta) -> Applied {
+pub(super) fn decide(image: &mut Image, command: &TierCommand, delta: &mut Delta) -> CommandResult {
     match *command {
         TierCommand::AddRemote { tp, tier, leader_epoch, after, run, ref epochs } => {
             let mut log = current(image, tp, tier, leader_epoch)?;

@@ -1,6 +1,6 @@
 //! CreateTopic, DeleteTopic, AddPartitions, AlterTopicConfigs.
 
-use super::store::{Applied, put_partition};
+use super::store::{CommandResult, put_partition};
 use super::{election, links, partitions, replication, share, tiers, transactions};
 use crate::command::{Rejection, Response};
 use crate::configs;
@@ -25,9 +25,9 @@ pub(super) fn create(
     name: &Arc<str>,
     assignments: &[Vec<BrokerId>],
     configs: &TopicConfigs,
-    now_ms: i64,
+    wall_ms: i64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if let Some(existing) = image.topics.get(&id) {
         return if existing.name == *name {
             Ok(Response::TopicCreated { id })
@@ -56,7 +56,7 @@ pub(super) fn create(
         name: name.clone(),
         partitions: count(assignments.len()),
         configs: configs.clone(),
-        created_at_ms: now_ms,
+        created_at_ms: wall_ms,
     };
     image.topic_ids.insert_mut(name.clone(), id);
     put_topic(image, topic, delta);
@@ -69,7 +69,7 @@ pub(super) fn create(
 
 /// Deletes a topic with its partitions and every group's offsets or progress in them. Transactions go on
 /// without it.
-pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Applied {
+pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> CommandResult {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     for number in 0..topic.partitions {
         let tp = TopicPartition { topic: id, partition: PartitionId(number) };
@@ -110,7 +110,7 @@ pub(super) fn add_partitions(
     expected: i32,
     assignments: &[Vec<BrokerId>],
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     if topic.partitions != expected {
         return Err(Rejection::PartitionCountChanged(topic.partitions));
@@ -132,7 +132,7 @@ pub(super) fn alter_configs(
     set: &BTreeMap<Arc<str>, Arc<str>>,
     unset: &BTreeSet<Arc<str>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     let next = altered_configs(&topic.configs, set, unset)?;
     check_supported(image, set, unset)?;
@@ -169,7 +169,7 @@ pub(super) fn inherit_configs(
     id: TopicId,
     keys: &BTreeSet<Arc<str>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let topic = image.topics.get(&id).ok_or(Rejection::UnknownTopic)?;
     if let Some(key) = keys.iter().find(|key| !topic.configs.contains_key(*key)) {
         let reason = "the topic has no value for it".to_owned();

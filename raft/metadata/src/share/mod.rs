@@ -78,8 +78,8 @@ impl ShareGroup {
 
 impl Command {
     /// Creates a share group without members. Rejected with `StaleGroupVersion` if it exists.
-    pub fn create_share_group(group: Arc<str>, defaults: GroupConfigs, now_ms: i64) -> Self {
-        let change = ShareGroupChange { defaults, changed_at_ms: now_ms, ..ShareGroupChange::default() };
+    pub fn create_share_group(group: Arc<str>, defaults: GroupConfigs, wall_ms: i64) -> Self {
+        let change = ShareGroupChange { defaults, changed_at_ms: wall_ms, ..ShareGroupChange::default() };
         Command::AlterShareGroup { group, expected: None, change }
     }
 }

@@ -98,9 +98,9 @@ impl ShareSave {
 }
 
 impl ShareCopy {
-    /// Whether a reset on either side, or a beginning of its own, separates `here` from this position.
-    pub fn is_unrelated_to(&self, here: &ShareProgress) -> bool {
-        self.began_at_ms.is_some_and(|began_at_ms| began_at_ms != here.began_at_ms)
+    /// Whether a reset on either side, or a beginning of its own, separates `local` from this position.
+    pub fn is_unrelated_to(&self, local: &ShareProgress) -> bool {
+        self.began_at_ms.is_some_and(|began_at_ms| began_at_ms != local.began_at_ms)
     }
 
     /// Returns the copy for a log that ends at `end`.
@@ -145,7 +145,7 @@ impl ShareCursor {
 
 impl ShareProgress {
     /// The progress that a reset to `position` at Raft index `index` leaves.
-    pub fn new(position: &SharePosition, index: u64, now_ms: i64) -> Self {
+    pub fn new(position: &SharePosition, index: u64, wall_ms: i64) -> Self {
         let mut open = OpenRanges::default();
         position.open.iter().for_each(|(range, state)| open.set(range.clone(), Some(state)));
         let cursor = ShareCursor { next_epoch: None, ..position.cursor };
@@ -154,15 +154,15 @@ impl ShareProgress {
             revision: 1,
             cursor,
             changed: index,
-            saved_at_ms: now_ms,
-            began_at_ms: now_ms,
+            saved_at_ms: wall_ms,
+            began_at_ms: wall_ms,
             is_copied: false,
             open,
         }
     }
 
     /// The progress after `save` at Raft index `index`. The caller has compared epoch and version.
-    pub fn saved(before: Option<&Self>, save: &ShareSave, index: u64, now_ms: i64) -> Self {
+    pub fn saved(before: Option<&Self>, save: &ShareSave, index: u64, wall_ms: i64) -> Self {
         let cursor = save.cursor.cut(save.cursor.next);
         let mut open = before.map(|before| before.open.clone()).unwrap_or_default();
         save.changes.iter().for_each(|(range, state)| open.set(range.clone(), state.as_ref()));
@@ -172,8 +172,8 @@ impl ShareProgress {
             before.is_copied && !has_advanced && save.changes.iter().all(|(at, _)| at.start >= cursor.next)
         });
         let (reset, revision) = before.map_or((index, 1), |old| (old.reset, old.revision.wrapping_add(1)));
-        let began_at_ms = before.map_or(now_ms, |before| before.began_at_ms);
-        Self { reset, revision, cursor, changed: index, saved_at_ms: now_ms, began_at_ms, is_copied, open }
+        let began_at_ms = before.map_or(wall_ms, |before| before.began_at_ms);
+        Self { reset, revision, cursor, changed: index, saved_at_ms: wall_ms, began_at_ms, is_copied, open }
     }
 
     /// `reset` and `revision`, which the next save must name.

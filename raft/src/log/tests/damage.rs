@@ -174,7 +174,7 @@ fn a_read_error_that_passes_does_not_prevent_a_start() {
     let disk = SimDisk::new(1);
     block_on(async {
         Op::Append(1, 0..3, 10).run(&mut open(&disk).unwrap()).await.unwrap();
-        disk.spoil(&disk.files()[0].0, 0, Some(3)).unwrap();
+        disk.make_unreadable(&disk.files()[0].0, 0, Some(3)).unwrap();
         assert_eq!(content(&mut open(&disk).unwrap()).await.entries.len(), 3);
     });
 }
@@ -185,7 +185,7 @@ fn a_read_error_that_lasts_is_damage_and_changes_nothing() {
     block_on(async {
         Op::Append(1, 0..3, 10).run(&mut open(&disk).unwrap()).await.unwrap();
         let (path, len) = disk.files().pop().unwrap();
-        disk.spoil(&path, len - 1, None).unwrap();
+        disk.make_unreadable(&path, len - 1, None).unwrap();
         let error = open(&disk).expect_err("entries may be missing").to_string();
         assert!(error.contains("the disk does not return it"), "{error}");
         disk.heal();

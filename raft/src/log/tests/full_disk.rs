@@ -50,7 +50,7 @@ fn a_write_that_finds_no_space_is_repeated_until_there_is_some() {
 }
 
 #[test]
-fn a_stop_on_a_full_disk_answers_every_operation() {
+fn a_stop_on_a_full_disk_responds_to_every_operation() {
     for raft_stops_first in [true, false] {
         let disk = disk(1);
         let host = ThreadHost::new(Arc::new(|_, error| panic!("{error}")));

@@ -4,9 +4,9 @@
 //! A response counts for a partition only if its position has not changed since the request. Every partition
 //! is fetched again after any response.
 
-use super::cluster::{Cluster, Leader, Purpose, is_retriable};
+use super::cluster::{Cluster, ConnectionPurpose, Leader, is_retriable};
 use super::records::{self, Read};
-use super::session::{FetchDelta, FetchSession, Wanted};
+use super::session::{FetchDelta, FetchParameters, FetchSession};
 use crate::history::{EventKind, Session, Tp};
 use kafka_protocol::error::ResponseError::OffsetOutOfRange;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
@@ -76,7 +76,7 @@ impl FetchOutcome {
 }
 
 #[derive(Debug)]
-struct Place {
+struct FetchState {
     offset: i64,
     /// Leader epoch of the last record read, or -1.
     epoch: i32,
@@ -104,7 +104,7 @@ pub struct Fetcher {
     /// Rack of this client, empty if it has none.
     rack: String,
     isolation_level: i8,
-    places: BTreeMap<Tp, Place>,
+    states: BTreeMap<Tp, FetchState>,
     /// Sessions with brokers that have no fetch in flight.
     sessions: BTreeMap<i32, FetchSession>,
     /// Separate tasks, so that fetches progress while nobody polls: others may wait for the connection that
@@ -121,7 +121,7 @@ impl Fetcher {
             version,
             rack: rack.to_owned(),
             isolation_level: 0,
-            places: BTreeMap::new(),
+            states: BTreeMap::new(),
             sessions: BTreeMap::new(),
             in_flight: JoinSet::new(),
             busy: BTreeSet::new(),
@@ -136,26 +136,26 @@ impl Fetcher {
 
     /// The stable end that each partition had in its last response.
     pub fn stable_ends(&self) -> impl Iterator<Item = (&Tp, i64)> {
-        self.places.iter().filter_map(|(tp, place)| Some((tp, place.stable_end?)))
+        self.states.iter().filter_map(|(tp, state)| Some((tp, state.stable_end?)))
     }
 
     /// Moves to `offset`. `epoch`: leader epoch of the record before it, or -1.
     pub fn go_to(&mut self, tp: &Tp, offset: i64, epoch: i32) {
         self.next_serial += 1;
-        let near = self.places.get(tp).and_then(|place| place.near);
+        let near = self.states.get(tp).and_then(|state| state.near);
         let epochs = Vec::new();
         let serial = self.next_serial;
-        let place = Place { offset, epoch, epochs, retry_at: None, near, serial, stable_end: None };
-        self.places.insert(tp.clone(), place);
+        let state = FetchState { offset, epoch, epochs, retry_at: None, near, serial, stable_end: None };
+        self.states.insert(tp.clone(), state);
     }
 
     pub fn forget(&mut self, tp: &Tp) {
-        self.places.remove(tp);
+        self.states.remove(tp);
     }
 
     /// Next offset to read, and the leader epoch of the record before it.
     pub fn position(&self, tp: &Tp) -> Option<(i64, i32)> {
-        self.places.get(tp).map(|place| (place.offset, place.epoch))
+        self.states.get(tp).map(|state| (state.offset, state.epoch))
     }
 
     /// Sends due fetches and waits briefly for a response. Cancel-safe: nothing is lost if it is dropped.
@@ -178,23 +178,27 @@ impl Fetcher {
 
     fn send_fetches(&mut self) {
         let now = Instant::now();
-        let mut by_broker: BTreeMap<i32, BTreeMap<Tp, Wanted>> = BTreeMap::new();
-        for (tp, place) in &mut self.places {
-            if place.retry_at.is_some_and(|at| at > now) {
+        let mut by_broker: BTreeMap<i32, BTreeMap<Tp, FetchParameters>> = BTreeMap::new();
+        for (tp, state) in &mut self.states {
+            if state.retry_at.is_some_and(|at| at > now) {
                 continue;
             }
-            place.retry_at = None;
+            state.retry_at = None;
             let leader = self.cluster.leader(tp).and_then(|Leader { broker, epoch }| Some((broker?, epoch)));
             let (Some((broker, leader_epoch)), Some(topic_id)) = (leader, self.cluster.topic_id(&tp.topic))
             else {
-                place.retry_at = Some(now + RETRY);
+                state.retry_at = Some(now + RETRY);
                 self.cluster.refresh_soon();
                 continue;
             };
-            place.near = place.near.filter(|(_, until)| *until > now);
-            let broker = place.near.map_or(broker, |(near, _)| near);
-            let wanted =
-                Wanted { topic_id, offset: place.offset, leader_epoch, last_fetched_epoch: place.epoch };
+            state.near = state.near.filter(|(_, until)| *until > now);
+            let broker = state.near.map_or(broker, |(near, _)| near);
+            let wanted = FetchParameters {
+                topic_id,
+                offset: state.offset,
+                leader_epoch,
+                last_fetched_epoch: state.epoch,
+            };
             by_broker.entry(broker).or_default().insert(tp.clone(), wanted);
         }
         for (broker, wanted) in by_broker {
@@ -202,13 +206,13 @@ impl Fetcher {
                 continue;
             }
             let mut session = self.sessions.remove(&broker).unwrap_or_default();
-            let serials = wanted.keys().map(|tp| (tp.clone(), self.places[tp].serial)).collect();
+            let serials = wanted.keys().map(|tp| (tp.clone(), self.states[tp].serial)).collect();
             let request = request(self.version, &self.rack, session.next(wanted))
                 .with_isolation_level(self.isolation_level);
             let cluster = self.cluster.clone();
             let version = self.version;
             self.in_flight.spawn_local(async move {
-                let response = match cluster.broker(broker, Purpose::Data).await {
+                let response = match cluster.broker(broker, ConnectionPurpose::Data).await {
                     Ok(connection) => connection.call(version, &request, DEADLINE).await,
                     Err(error) => Err(error),
                 };
@@ -221,7 +225,7 @@ impl Fetcher {
         let CompletedFetch { broker, mut session, serials, response } = landed;
         let mut found = Vec::new();
         let failed = match response {
-            Ok(response) => match session.answered(response.error_code, response.session_id) {
+            Ok(response) => match session.handle_response(response.error_code, response.session_id) {
                 Ok(()) => {
                     for topic in response.responses {
                         let name = match self.version >= TOPIC_IDS {
@@ -271,13 +275,13 @@ impl Fetcher {
             return Some((first.clone(), FetchOutcome::Corrupt(what)));
         };
         // The partition was given up or moved in the meantime, or another broker answered first.
-        let here =
-            |place: &&mut Place| serials.get(&tp) == Some(&place.serial) && place.offset == asked.offset;
-        let place = self.places.get_mut(&tp).filter(here)?;
+        let is_unchanged =
+            |state: &&mut FetchState| serials.get(&tp) == Some(&state.serial) && state.offset == asked.offset;
+        let state = self.states.get_mut(&tp).filter(is_unchanged)?;
         if data.error_code == OffsetOutOfRange.code() {
-            let position = place.offset;
+            let position = state.offset;
             let log_start = data.log_start_offset.max(0);
-            place.near = None;
+            state.near = None;
             self.go_to(&tp, log_start, -1);
             return Some((tp, FetchOutcome::OutOfRange { position, log_start }));
         }
@@ -291,29 +295,29 @@ impl Fetcher {
         }
         let diverging = &data.diverging_epoch;
         if diverging.epoch >= 0 || diverging.end_offset >= 0 {
-            let position = place.offset;
-            let end = place.shared_end(diverging.epoch, diverging.end_offset);
+            let position = state.offset;
+            let end = state.shared_end(diverging.epoch, diverging.end_offset);
             let epoch = diverging.epoch;
             self.go_to(&tp, end, epoch);
             return Some((tp, FetchOutcome::Truncated { position, end }));
         }
         if data.preferred_read_replica.0 >= 0 {
-            place.near = Some((data.preferred_read_replica.0, Instant::now() + NEAR));
+            state.near = Some((data.preferred_read_replica.0, Instant::now() + NEAR));
         }
-        place.stable_end = Some(data.last_stable_offset).filter(|end| *end >= 0);
+        state.stable_end = Some(data.last_stable_offset).filter(|end| *end >= 0);
         let aborted =
             data.aborted_transactions.iter().flatten().map(|one| (one.first_offset, one.producer_id.0));
         let bytes = data.records.filter(|bytes| !bytes.is_empty())?;
         match records::read(bytes, asked.offset, aborted.collect()) {
             Ok((reads, next)) => {
                 for read in &reads {
-                    if place.epoch < read.leader_epoch || place.epochs.is_empty() {
-                        place.epochs.push((read.leader_epoch, read.offset));
+                    if state.epoch < read.leader_epoch || state.epochs.is_empty() {
+                        state.epochs.push((read.leader_epoch, read.offset));
                     }
-                    place.epoch = read.leader_epoch;
+                    state.epoch = read.leader_epoch;
                 }
                 if let Some((offset, epoch)) = next {
-                    (place.offset, place.epoch) = (offset, epoch);
+                    (state.offset, state.epoch) = (offset, epoch);
                 }
                 (!reads.is_empty()).then_some((tp, FetchOutcome::Records(reads)))
             }
@@ -325,9 +329,9 @@ impl Fetcher {
     }
 
     fn delay(&mut self, tp: &Tp) {
-        if let Some(place) = self.places.get_mut(tp) {
-            place.retry_at = Some(Instant::now() + RETRY);
-            place.near = None;
+        if let Some(state) = self.states.get_mut(tp) {
+            state.retry_at = Some(Instant::now() + RETRY);
+            state.near = None;
         }
         self.cluster.refresh_soon();
     }
@@ -338,7 +342,7 @@ impl Fetcher {
     }
 }
 
-impl Place {
+impl FetchState {
     /// End of the history that the leader shares with what was read. The leader has no epoch between `epoch`
     /// and that of the last record read, and its `epoch` ends at `end`.
     fn shared_end(&self, epoch: i32, end: i64) -> i64 {
@@ -347,9 +351,9 @@ impl Place {
     }
 }
 
-fn request(version: i16, rack: &str, said: FetchDelta) -> FetchRequest {
+fn request(version: i16, rack: &str, delta: FetchDelta) -> FetchRequest {
     let mut topics: BTreeMap<(std::sync::Arc<str>, Uuid), Vec<FetchPartition>> = BTreeMap::new();
-    for (tp, wanted) in said.changed {
+    for (tp, wanted) in delta.changed {
         let partition = FetchPartition::default()
             .with_partition(tp.partition)
             .with_current_leader_epoch(wanted.leader_epoch)
@@ -359,7 +363,7 @@ fn request(version: i16, rack: &str, said: FetchDelta) -> FetchRequest {
         topics.entry((tp.topic, wanted.topic_id)).or_default().push(partition);
     }
     let mut gone: BTreeMap<(std::sync::Arc<str>, Uuid), Vec<i32>> = BTreeMap::new();
-    for (tp, id) in said.forgotten {
+    for (tp, id) in delta.forgotten {
         gone.entry((tp.topic, id)).or_default().push(tp.partition);
     }
     let by_id = version >= TOPIC_IDS;
@@ -375,8 +379,8 @@ fn request(version: i16, rack: &str, said: FetchDelta) -> FetchRequest {
         .with_max_wait_ms(MAX_WAIT.as_millis() as i32)
         .with_min_bytes(1)
         .with_max_bytes(BYTES)
-        .with_session_id(said.session_id)
-        .with_session_epoch(said.session_epoch)
+        .with_session_id(delta.session_id)
+        .with_session_epoch(delta.session_epoch)
         .with_topics(topics.collect())
         .with_forgotten_topics_data(gone.collect())
         .with_rack_id(text(rack))
@@ -389,11 +393,18 @@ mod tests {
     #[test]
     fn records_of_epochs_that_the_leader_lacks_were_truncated() {
         let epochs = vec![(1, 0), (3, 10), (4, 20)];
-        let place =
-            Place { offset: 25, epoch: 4, epochs, retry_at: None, near: None, serial: 0, stable_end: None };
-        assert_eq!(place.shared_end(3, 15), 15, "its epoch 3 is shorter than what was read of it");
-        assert_eq!(place.shared_end(3, 40), 20, "its epoch 3 is longer, but 4 was read from 20 on");
-        assert_eq!(place.shared_end(1, 30), 10);
-        assert_eq!(place.shared_end(-1, -1), 0);
+        let state = FetchState {
+            offset: 25,
+            epoch: 4,
+            epochs,
+            retry_at: None,
+            near: None,
+            serial: 0,
+            stable_end: None,
+        };
+        assert_eq!(state.shared_end(3, 15), 15, "its epoch 3 is shorter than what was read of it");
+        assert_eq!(state.shared_end(3, 40), 20, "its epoch 3 is longer, but 4 was read from 20 on");
+        assert_eq!(state.shared_end(1, 30), 10);
+        assert_eq!(state.shared_end(-1, -1), 0);
     }
 }

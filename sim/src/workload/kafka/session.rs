@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 /// Fetch parameters of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct FetchParameters {
     pub topic_id: Uuid,
     pub offset: i64,
     pub leader_epoch: i32,
@@ -26,7 +26,7 @@ pub struct Wanted {
 pub struct FetchDelta {
     pub session_id: i32,
     pub session_epoch: i32,
-    pub changed: Vec<(Tp, Wanted)>,
+    pub changed: Vec<(Tp, FetchParameters)>,
     pub forgotten: Vec<(Tp, Uuid)>,
 }
 
@@ -36,14 +36,14 @@ pub struct FetchSession {
     /// 0 if the next request must contain all partitions.
     epoch: i32,
     /// Partitions as the last request described them.
-    sent: BTreeMap<Tp, Wanted>,
+    sent: BTreeMap<Tp, FetchParameters>,
 }
 
 impl FetchSession {
-    pub fn next(&mut self, wanted: BTreeMap<Tp, Wanted>) -> FetchDelta {
+    pub fn next(&mut self, wanted: BTreeMap<Tp, FetchParameters>) -> FetchDelta {
         let full = self.epoch == 0;
         let before = std::mem::replace(&mut self.sent, wanted);
-        let news = |(tp, now): &(&Tp, &Wanted)| full || before.get(*tp) != Some(*now);
+        let news = |(tp, now): &(&Tp, &FetchParameters)| full || before.get(*tp) != Some(*now);
         let changed = self.sent.iter().filter(news).map(|(tp, now)| (tp.clone(), *now)).collect();
         let gone = before.iter().filter(|(tp, _)| !full && !self.sent.contains_key(*tp));
         let forgotten = gone.map(|(tp, then)| (tp.clone(), then.topic_id)).collect();
@@ -51,7 +51,7 @@ impl FetchSession {
     }
 
     /// Current fetch parameters of a partition in this session.
-    pub fn wanted(&self, tp: &Tp) -> Option<&Wanted> {
+    pub fn wanted(&self, tp: &Tp) -> Option<&FetchParameters> {
         self.sent.get(tp)
     }
 
@@ -59,7 +59,7 @@ impl FetchSession {
     ///
     /// # Errors
     /// The error code. The response then contains no data, and the next request starts a new session.
-    pub fn answered(&mut self, code: i16, id: i32) -> Result<(), i16> {
+    pub fn handle_response(&mut self, code: i16, id: i32) -> Result<(), i16> {
         match code {
             0 if id == 0 => *self = FetchSession { sent: std::mem::take(&mut self.sent), ..Self::default() },
             0 if self.epoch == 0 => (self.id, self.epoch) = (id, 1),
@@ -84,26 +84,30 @@ mod tests {
         Tp::new("t", partition)
     }
 
-    fn at(places: &[(i32, i64)]) -> BTreeMap<Tp, Wanted> {
-        let wanted =
-            |offset| Wanted { topic_id: Uuid::nil(), offset, leader_epoch: 1, last_fetched_epoch: -1 };
-        places.iter().map(|(partition, offset)| (tp(*partition), wanted(*offset))).collect()
+    fn at(offsets: &[(i32, i64)]) -> BTreeMap<Tp, FetchParameters> {
+        let wanted = |offset| FetchParameters {
+            topic_id: Uuid::nil(),
+            offset,
+            leader_epoch: 1,
+            last_fetched_epoch: -1,
+        };
+        offsets.iter().map(|(partition, offset)| (tp(*partition), wanted(*offset))).collect()
     }
 
-    fn told(said: &FetchDelta) -> (i32, i32, Vec<i32>, Vec<i32>) {
-        let changed = said.changed.iter().map(|(tp, _)| tp.partition).collect();
-        let forgotten = said.forgotten.iter().map(|(tp, _)| tp.partition).collect();
-        (said.session_id, said.session_epoch, changed, forgotten)
+    fn summary(delta: &FetchDelta) -> (i32, i32, Vec<i32>, Vec<i32>) {
+        let changed = delta.changed.iter().map(|(tp, _)| tp.partition).collect();
+        let forgotten = delta.forgotten.iter().map(|(tp, _)| tp.partition).collect();
+        (delta.session_id, delta.session_epoch, changed, forgotten)
     }
 
     #[test]
     fn a_session_sends_all_partitions_once_then_only_changes() {
         let mut session = FetchSession::default();
-        assert_eq!(told(&session.next(at(&[(0, 5), (1, 5)]))), (0, 0, vec![0, 1], vec![]));
-        session.answered(0, 9).unwrap();
-        assert_eq!(told(&session.next(at(&[(0, 6), (1, 5), (2, 0)]))), (9, 1, vec![0, 2], vec![]));
-        session.answered(0, 9).unwrap();
-        assert_eq!(told(&session.next(at(&[(0, 6), (2, 0)]))), (9, 2, vec![], vec![1]));
+        assert_eq!(summary(&session.next(at(&[(0, 5), (1, 5)]))), (0, 0, vec![0, 1], vec![]));
+        session.handle_response(0, 9).unwrap();
+        assert_eq!(summary(&session.next(at(&[(0, 6), (1, 5), (2, 0)]))), (9, 1, vec![0, 2], vec![]));
+        session.handle_response(0, 9).unwrap();
+        assert_eq!(summary(&session.next(at(&[(0, 6), (2, 0)]))), (9, 2, vec![], vec![1]));
         assert_eq!((session.wanted(&tp(2)).is_some(), session.wanted(&tp(1))), (true, None));
     }
 
@@ -111,15 +115,15 @@ mod tests {
     fn an_error_starts_a_new_session() {
         let mut session = FetchSession::default();
         session.next(at(&[(0, 5)]));
-        session.answered(0, 0).unwrap();
-        assert_eq!(told(&session.next(at(&[(0, 5)]))), (0, 0, vec![0], vec![]), "the broker keeps none");
-        session.answered(0, 9).unwrap();
+        session.handle_response(0, 0).unwrap();
+        assert_eq!(summary(&session.next(at(&[(0, 5)]))), (0, 0, vec![0], vec![]), "the broker keeps none");
+        session.handle_response(0, 9).unwrap();
         session.next(at(&[(0, 5)]));
         session.failed();
-        assert_eq!(told(&session.next(at(&[(0, 5)]))), (9, 0, vec![0], vec![]), "9 is given up");
-        session.answered(0, 10).unwrap();
+        assert_eq!(summary(&session.next(at(&[(0, 5)]))), (9, 0, vec![0], vec![]), "9 is given up");
+        session.handle_response(0, 10).unwrap();
         session.next(at(&[(0, 5)]));
-        assert_eq!(session.answered(70, 0), Err(70));
-        assert_eq!(told(&session.next(at(&[(0, 5)]))), (0, 0, vec![0], vec![]));
+        assert_eq!(session.handle_response(70, 0), Err(70));
+        assert_eq!(summary(&session.next(at(&[(0, 5)]))), (0, 0, vec![0], vec![]));
     }
 }

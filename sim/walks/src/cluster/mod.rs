@@ -1,6 +1,6 @@
 //! The controller and the metadata machine among modelled nodes.
 //!
-//! The nodes do what the controller sees of real ones: they register, send heartbeats, answer questions and report
+//! The nodes do what the controller sees of real ones: they register, send heartbeats, respond to requests and report
 //! replicas that are in sync. Raft is its membership, and commits at once while a majority of the voters runs. Producers
 //! write to every partition all the time, so a replica that cannot write leaves the ISR.
 //!
@@ -33,7 +33,8 @@ const CLUSTER_ID: Uuid = Uuid::from_u128(1);
 /// The defaults of `disk.reserved.bytes`, `disk.leader.headroom.bytes` and `disk.stall.ms`.
 const RESERVED_BYTES: u64 = 256 << 20;
 const DISK_LIMITS: DiskLimits = DiskLimits { headroom_bytes: 768 << 20, stall_ms: 3_000 };
-/// Most images that follow each other within one step. A controller that needs more answers itself without end.
+/// Most images that follow each other within one step. A controller that needs more reacts to its own commands without
+/// end.
 const IMAGES_PER_STEP_MAX: usize = 10_000;
 /// Most characters of a command in a message.
 const COMMAND_CHARS_MAX: usize = 200;
@@ -129,7 +130,7 @@ pub(crate) struct Cluster {
     /// Whether the metadata or Raft's membership or leader has changed in this step.
     has_changed: bool,
     /// Whether the controller has got a response in this step, which it uses within a second.
-    has_answer: bool,
+    has_response: bool,
 }
 
 impl Cluster {
@@ -149,7 +150,7 @@ impl Cluster {
             last_id: 0,
             last_stream: 0,
             has_changed: false,
-            has_answer: false,
+            has_response: false,
         };
         let metadata_version = MetadataVersion::LATEST;
         cluster.apply(&Command::FormCluster { cluster_id: CLUSTER_ID, now_ms: 0, metadata_version });
@@ -282,14 +283,14 @@ impl Cluster {
     }
 
     /// Whether the controller has just got a response, so that the clock must not jump.
-    pub fn has_answer(&self) -> bool {
-        self.has_answer
+    pub fn has_response(&self) -> bool {
+        self.has_response
     }
 
     /// Gives each node and the controller one turn, and carries out all that follows at once. Returns whether the
     /// metadata or Raft's membership or leader has changed.
     pub fn step(&mut self) -> bool {
-        self.has_answer = false;
+        self.has_response = false;
         if !self.has_majority() {
             self.depose(None);
             self.has_changed = false;
@@ -498,7 +499,7 @@ impl Cluster {
                 self.apply(&command);
                 self.last_proposal = Some(command);
             }
-            Effect::Probe { id, .. } => self.answer_probe(id),
+            Effect::Probe { id, .. } => self.respond_to_probe(id),
             Effect::AskLogEnds { id, partitions, .. } => self.report_log_ends(id, &partitions),
             Effect::AskLogSizes { id, partitions, .. } => self.report_log_sizes(id, &partitions),
             Effect::AddLearner { id, .. } => {
@@ -520,7 +521,7 @@ impl Cluster {
         }
     }
 
-    fn answer_probe(&mut self, id: BrokerId) {
+    fn respond_to_probe(&mut self, id: BrokerId) {
         let Some(controller) = &mut self.controller else { return };
         let Some(node) = self.nodes.get(&id) else { return };
         let outcome = match node.process {
@@ -561,7 +562,7 @@ impl Cluster {
         // Each byte stands for a record.
         let positions: Vec<_> = sizes.iter().map(|(tp, bytes)| (*tp, Offset(*bytes as i64))).collect();
         controller.log_positions(id, &positions);
-        self.has_answer = true;
+        self.has_response = true;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_core::controller::restoration::{self, Fitness};
+use strandline_core::controller::restoration::{self, BrokerConditions};
 use strandline_core::controller::space::Space;
 use strandline_core::controller::{admin_commands, placement, reassignment};
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
@@ -56,7 +56,7 @@ impl Cluster {
         let command = Command::SetDraining { id, draining: true };
         let mut trial = self.image.clone();
         machine::apply(&mut trial, self.image.index, &command, &mut Delta::default());
-        let plan = restoration::plan_drain(&trial, &self.fitness(), id);
+        let plan = restoration::plan_drain(&trial, &self.conditions(), id);
         let loses_replicas =
             plan.moves.iter().any(|(tp, target)| restoration::loses_replicas(&self.image, *tp, target));
         if self.is_drained(id) || self.successors(id).is_empty() || plan.without_room > 0 || loses_replicas {
@@ -79,10 +79,10 @@ impl Cluster {
 
     /// `topic reassign`. Returns whether it is accepted.
     pub fn reassign(&mut self, tp: TopicPartition, target: Vec<BrokerId>) -> bool {
-        let fitness = self.fitness();
+        let conditions = self.conditions();
         let Some(partition) = self.image.partition(tp) else { return false };
         let mut added = target.iter().filter(|id| !partition.replicas.contains(id));
-        if added.any(|id| fitness.full.contains(id) || !fitness.space.fits(tp, *id)) {
+        if added.any(|id| conditions.full.contains(id) || !conditions.space.fits(tp, *id)) {
             return false;
         }
         if !self.order(&reassignment::order(&self.image, tp, target)) {
@@ -188,19 +188,19 @@ impl Cluster {
     }
 
     /// The facts that a node gathers before it plans for a person.
-    fn fitness(&self) -> Fitness {
-        let mut fitness = Fitness::of(&self.image);
+    fn conditions(&self) -> BrokerConditions {
+        let mut conditions = BrokerConditions::of(&self.image);
         let mut room = BTreeMap::new();
         for (&id, node) in self.nodes.iter().filter(|(_, node)| node.is_up()) {
             room.insert(id, node.monitor.room_bytes(&node.sample(self.disks.used_bytes(id))));
             if !node.has_healthy_disk() {
-                fitness.unfit.insert(id);
-                fitness.full.insert(id);
+                conditions.ineligible.insert(id);
+                conditions.full.insert(id);
             }
         }
         let sizes = self.disks.logs.iter().map(|(tp, logs)| (tp, logs.bytes)).collect();
-        fitness.space = Space::with_sizes(room, sizes);
-        fitness
+        conditions.space = Space::with_sizes(room, sizes);
+        conditions
     }
 }
 

@@ -16,9 +16,9 @@ mod tests;
 pub use events::{EVENTS, Event, Rack, Role};
 
 use crate::cluster::{Cluster, HOUR_MS, MINUTE_MS, SECOND_MS};
-use crate::dice::Dice;
 use crate::findings::{Finding, Rule};
 use crate::outcomes::Judge;
+use crate::rng::Rng;
 use events::{DISK_BYTES, PARTITIONS};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,12 +47,12 @@ pub struct Report {
     /// The times that a cluster at rest was judged.
     pub judgements: u64,
     /// The broken rules.
-    pub faults: BTreeMap<Rule, Fault>,
+    pub broken_rules: BTreeMap<Rule, BrokenRule>,
 }
 
 /// The cases of one broken rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct BrokenRule {
     /// The judgements that have found it.
     pub cases: u64,
     /// The start and the events of the shortest history among them.
@@ -66,37 +66,37 @@ impl Report {
     pub fn merge(&mut self, other: Report) {
         self.histories += other.histories;
         self.judgements += other.judgements;
-        for (rule, fault) in other.faults {
-            self.add(rule, fault);
+        for (rule, broken) in other.broken_rules {
+            self.add(rule, broken);
         }
     }
 
-    fn add(&mut self, rule: Rule, mut fault: Fault) {
-        if let Some(known) = self.faults.remove(&rule) {
-            let cases = known.cases + fault.cases;
-            if known.history.len() <= fault.history.len() {
-                fault = known;
+    fn add(&mut self, rule: Rule, mut broken: BrokenRule) {
+        if let Some(known) = self.broken_rules.remove(&rule) {
+            let cases = known.cases + broken.cases;
+            if known.history.len() <= broken.history.len() {
+                broken = known;
             }
-            fault.cases = cases;
+            broken.cases = cases;
         }
-        self.faults.insert(rule, fault);
+        self.broken_rules.insert(rule, broken);
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} histories, {} judgements: ", self.histories, self.judgements)?;
-        if self.faults.is_empty() {
+        if self.broken_rules.is_empty() {
             return write!(f, "no rule was broken");
         }
         write!(f, "these rules were broken")?;
-        for (rule, fault) in &self.faults {
+        for (rule, broken) in &self.broken_rules {
             write!(
                 f,
                 "\n{rule}, {} times: {}\n    after {}",
-                fault.cases,
-                fault.what,
-                fault.history.join("; ")
+                broken.cases,
+                broken.what,
+                broken.history.join("; ")
             )?;
         }
         Ok(())
@@ -120,7 +120,7 @@ fn extend(history: &History, length: usize, report: &mut Report) {
             continue;
         }
         report.histories += 1;
-        if length > 1 && next.run(Until::Copy, report) == Ending::Interrupted {
+        if length > 1 && next.run(NextEventTime::Copy, report) == Ending::Interrupted {
             extend(&next, length - 1, report);
         }
         if next.rest(report) {
@@ -131,24 +131,24 @@ fn extend(history: &History, length: usize, report: &mut Report) {
 
 /// Plays one random history of `length` events.
 pub fn wander(seed: u64, length: usize) -> Report {
-    let mut dice = Dice::new(seed);
-    let mut history = History::begin(dice.pick(&STARTS));
+    let mut rng = Rng::new(seed);
+    let mut history = History::begin(rng.pick(&STARTS));
     history.start = format!("seed {seed}, {}", history.start);
     let mut report = Report { histories: 1, ..Report::default() };
     while history.events.len() < length {
-        let event = dice.pick(&EVENTS).with_role(Role::Number(dice.index(60)));
+        let event = rng.pick(&EVENTS).with_role(Role::Number(rng.index(60)));
         if !history.happen(event) {
             continue;
         }
-        let goes_on = match dice.within(0..=3) {
-            0 => history.run(Until::Copy, &mut report) != Ending::Failed,
+        let goes_on = match rng.within(0..=3) {
+            0 => history.run(NextEventTime::Copy, &mut report) != Ending::Failed,
             1 => {
-                let time_ms = history.cluster.now_ms() + dice.magnitude(HOUR_MS / SECOND_MS) * SECOND_MS;
-                history.run(Until::Time(time_ms), &mut report) != Ending::Failed
+                let time_ms = history.cluster.now_ms() + rng.magnitude(HOUR_MS / SECOND_MS) * SECOND_MS;
+                history.run(NextEventTime::Time(time_ms), &mut report) != Ending::Failed
             }
             _ => history.rest(&mut report),
         };
-        if !goes_on || !report.faults.is_empty() {
+        if !goes_on || !report.broken_rules.is_empty() {
             return report;
         }
     }
@@ -158,7 +158,7 @@ pub fn wander(seed: u64, length: usize) -> Report {
 
 /// The moment at which the next event happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Until {
+enum NextEventTime {
     /// As soon as a replica is being copied.
     Copy,
     Time(u64),
@@ -175,7 +175,7 @@ enum Ending {
 
 /// An event that has happened.
 #[derive(Clone, Debug)]
-struct Occurrence {
+struct PastEvent {
     event: Event,
     nodes: Vec<BrokerId>,
     was_at_rest: bool,
@@ -187,7 +187,7 @@ struct History {
     cluster: Cluster,
     judge: Judge,
     start: String,
-    events: Vec<Occurrence>,
+    events: Vec<PastEvent>,
     is_at_rest: bool,
 }
 
@@ -198,12 +198,12 @@ impl History {
         for name in racks.bytes() {
             cluster.join(name.checked_sub(b'a').map(usize::from), DISK_BYTES);
         }
-        run(&mut cluster, Until::Rest);
+        run(&mut cluster, NextEventTime::Rest);
         let topic = cluster.create_topic(PARTITIONS, 3, 0).expect("the cluster has three nodes");
         for number in 0..PARTITIONS {
             cluster.disks.resize(tp(topic, number as i32), PARTITION_BYTES);
         }
-        run(&mut cluster, Until::Rest);
+        run(&mut cluster, NextEventTime::Rest);
         let start = format!("the start {racks}");
         History { cluster, judge: Judge::default(), start, events: Vec::new(), is_at_rest: true }
     }
@@ -211,13 +211,13 @@ impl History {
     /// Returns whether the event was possible.
     fn happen(&mut self, event: Event) -> bool {
         let Some(nodes) = event.happen(&mut self.cluster) else { return false };
-        self.events.push(Occurrence { event, nodes, was_at_rest: self.is_at_rest });
+        self.events.push(PastEvent { event, nodes, was_at_rest: self.is_at_rest });
         self.is_at_rest = false;
         self.cluster.disks.traffic = Default::default();
         true
     }
 
-    fn run(&mut self, until: Until, report: &mut Report) -> Ending {
+    fn run(&mut self, until: NextEventTime, report: &mut Report) -> Ending {
         if self.is_at_rest {
             return Ending::Rested;
         }
@@ -237,7 +237,7 @@ impl History {
 
     /// Waits until the cluster is at rest, and judges it. Returns whether the history can go on.
     fn rest(&mut self, report: &mut Report) -> bool {
-        if self.run(Until::Rest, report) == Ending::Failed {
+        if self.run(NextEventTime::Rest, report) == Ending::Failed {
             return false;
         }
         report.judgements += 1;
@@ -255,21 +255,21 @@ impl History {
             let when = if occurrence.was_at_rest { "" } else { "before the rest, " };
             history.push(format!("{when}{}{nodes}", occurrence.event));
         }
-        report.add(finding.rule, Fault { cases: 1, history, what: finding.what });
+        report.add(finding.rule, BrokenRule { cases: 1, history, what: finding.what });
     }
 }
 
 /// Lets the cluster work. The clock's steps double while nothing changes.
-fn run(cluster: &mut Cluster, until: Until) -> Ending {
+fn run(cluster: &mut Cluster, until: NextEventTime) -> Ending {
     let mut changed_ms = cluster.now_ms();
     let mut pause_ms = SECOND_MS;
     for _ in 0..STEPS_MAX {
         let has_changed = cluster.step();
         let copying_ms = cluster.copying_ms();
         let is_due = match until {
-            Until::Copy => copying_ms.is_some(),
-            Until::Time(time_ms) => cluster.now_ms() >= time_ms,
-            Until::Rest => false,
+            NextEventTime::Copy => copying_ms.is_some(),
+            NextEventTime::Time(time_ms) => cluster.now_ms() >= time_ms,
+            NextEventTime::Rest => false,
         };
         if is_due {
             return Ending::Interrupted;
@@ -282,7 +282,7 @@ fn run(cluster: &mut Cluster, until: Until) -> Ending {
         } else {
             pause_ms = STEP_MAX_MS.min(2 * pause_ms);
         }
-        if has_changed || cluster.has_answer() {
+        if has_changed || cluster.has_response() {
             cluster.advance(SECOND_MS);
         } else {
             cluster.advance(copying_ms.unwrap_or(pause_ms).max(SECOND_MS));

@@ -10,12 +10,12 @@ fn play(start: &str, events: &[Event], hasty: &[Event]) -> History {
     for event in events {
         assert!(history.happen(*event), "{event:?} is impossible");
         if hasty.contains(event) {
-            assert_eq!(history.run(Until::Copy, &mut report), Ending::Interrupted, "{event:?}");
+            assert_eq!(history.run(NextEventTime::Copy, &mut report), Ending::Interrupted, "{event:?}");
         } else {
             history.rest(&mut report);
         }
     }
-    assert!(report.faults.is_empty(), "{report}");
+    assert!(report.broken_rules.is_empty(), "{report}");
     history
 }
 
@@ -23,7 +23,7 @@ fn play(start: &str, events: &[Event], hasty: &[Event]) -> History {
 fn no_short_history_leaves_a_cluster_worse_than_it_could_be() {
     for start in STARTS {
         let report = explore(start, quick_or_whole(2, 3));
-        assert!(report.faults.is_empty() && report.histories > 100, "{report}");
+        assert!(report.broken_rules.is_empty() && report.histories > 100, "{report}");
     }
 }
 
@@ -31,7 +31,7 @@ fn no_short_history_leaves_a_cluster_worse_than_it_could_be() {
 fn no_long_random_history_leaves_a_cluster_worse_than_it_could_be() {
     for seed in 0..quick_or_whole(40, 1_000) {
         let report = wander(seed, 40);
-        assert!(report.faults.is_empty(), "{report}");
+        assert!(report.broken_rules.is_empty(), "{report}");
     }
 }
 
@@ -93,6 +93,6 @@ fn an_absence_outlasts_the_controllers_that_have_seen_it() {
         }
         assert!(history.happen(ControllerChanges));
     }
-    history.run(Until::Time(history.cluster.now_ms() + MINUTE_MS), &mut report);
+    history.run(NextEventTime::Time(history.cluster.now_ms() + MINUTE_MS), &mut report);
     assert!(history.cluster.disks.is_empty(BrokerId(5)));
 }

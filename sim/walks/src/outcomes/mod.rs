@@ -45,17 +45,17 @@ impl Judge {
                 format!("no majority of {} is up", voters_text(cluster)),
             )];
         }
-        let mut trial = Trial::new(cluster, self.is_mass_failure(cluster));
-        trial.judge_voters();
+        let mut examination = Examination::new(cluster, self.is_mass_failure(cluster));
+        examination.judge_voters();
         for (&tp, partition) in cluster.image().partitions.iter() {
-            trial.judge_replicas(tp, partition);
-            trial.judge_orders(tp, partition);
+            examination.judge_replicas(tp, partition);
+            examination.judge_orders(tp, partition);
         }
-        trial.judge_absent_nodes();
+        examination.judge_absent_nodes();
         if !self.is_mass_failure(cluster) {
             self.long_down = down_nodes(cluster).map(|id| (id, cluster.nodes[&id].stopped_at)).collect();
         }
-        trial.findings.into_list()
+        examination.findings.into_list()
     }
 
     /// Whether half of the nodes have failed together.
@@ -72,7 +72,7 @@ fn down_nodes(cluster: &Cluster) -> impl Iterator<Item = BrokerId> {
 }
 
 /// One examination.
-struct Trial<'a> {
+struct Examination<'a> {
     cluster: &'a Cluster,
     search: Search,
     /// The nodes that are up, and whose disks take records.
@@ -85,14 +85,14 @@ struct Trial<'a> {
     findings: Findings,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> Examination<'a> {
     fn new(cluster: &'a Cluster, is_mass_failure: bool) -> Self {
         let image = cluster.image();
         let running: Vec<_> =
             cluster.nodes.values().filter(|node| node.is_up()).map(|node| node.rack).collect();
         let without_rack = running.iter().filter(|rack| rack.is_none()).count();
         let status = shortfalls(image, &cluster.membership().voters, image.balancing(None), &BTreeSet::new());
-        Trial {
+        Examination {
             cluster,
             are_racks_unknown: without_rack * 2 > running.len(),
             search: Search::new(Placement::of(running).racks()),

@@ -8,7 +8,7 @@
 
 use super::{DAY_MS, Shape};
 use crate::cluster::{Cluster, HOUR_MS, MINUTE_MS, Process, SECOND_MS, partition_name, rack_name};
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::world::mix;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -195,7 +195,7 @@ impl Topic {
 
 pub(super) struct Calendar {
     shape: Shape,
-    dice: Dice,
+    rng: Rng,
     /// The intended number of nodes in each rack.
     rack_sizes: Vec<usize>,
     day: u64,
@@ -213,10 +213,10 @@ pub(super) struct Calendar {
 
 impl Calendar {
     pub fn new(shape: Shape) -> Self {
-        let mut dice = Dice::new(shape.seed);
-        let drawn = dice.pick(&[3, 3, 3, 3, 3, 4, 4, 5, 2, 1]);
+        let mut rng = Rng::new(shape.seed);
+        let drawn = rng.pick(&[3, 3, 3, 3, 3, 4, 4, 5, 2, 1]);
         let racks = shape.racks.unwrap_or(drawn).min(shape.nodes);
-        let first = dice.index(RACK_WEIGHTS.len());
+        let first = rng.index(RACK_WEIGHTS.len());
         let weights: Vec<usize> = RACK_WEIGHTS.into_iter().cycle().skip(first).take(racks).collect();
         let mut rack_sizes = vec![1; racks];
         for _ in racks..shape.nodes {
@@ -225,7 +225,7 @@ impl Calendar {
         }
         Calendar {
             shape,
-            dice,
+            rng,
             rack_sizes,
             day: 0,
             deck: Vec::new(),
@@ -267,9 +267,9 @@ impl Calendar {
         if self.deck.is_empty() {
             self.deck = DECK.iter().flat_map(|(event, count)| std::iter::repeat_n(*event, *count)).collect();
         }
-        let index = self.dice.index(self.deck.len());
+        let index = self.rng.index(self.deck.len());
         let card = self.deck.swap_remove(index);
-        let due_ms = self.day * DAY_MS + self.dice.within(0..=DAY_MS);
+        let due_ms = self.day * DAY_MS + self.rng.within(0..=DAY_MS);
         self.day += 1;
         Some(Entry { event: self.possible(card, cluster), due_ms })
     }
@@ -305,9 +305,9 @@ impl Calendar {
         self.interrupts_at_ms = None;
         // An interrupted episode leaves moves unfinished.
         cluster.disks.traffic.excused = cluster.image().new_replicas.keys().copied().collect();
-        if event != Event::ClusterForms && self.dice.one_in(4) {
-            let at_ms = cluster.now_ms() + self.dice.magnitude(2 * HOUR_MS / SECOND_MS) * SECOND_MS;
-            let timer = self.dice.pick(&DISTURBANCES);
+        if event != Event::ClusterForms && self.rng.one_in(4) {
+            let at_ms = cluster.now_ms() + self.rng.magnitude(2 * HOUR_MS / SECOND_MS) * SECOND_MS;
+            let timer = self.rng.pick(&DISTURBANCES);
             self.timers.insert((at_ms, timer));
         }
         match event {
@@ -319,7 +319,7 @@ impl Calendar {
             Event::TopicDeleted => self.delete_topic(cluster),
             Event::NodeJoins => self.add_node(cluster),
             Event::NodeLeaves => {
-                let id = self.dice.pick(&fit_nodes(cluster));
+                let id = self.rng.pick(&fit_nodes(cluster));
                 cluster.remove(id);
                 node_name(id, cluster)
             }
@@ -403,7 +403,7 @@ impl Calendar {
     /// Lets a topic be created while the present trouble lasts, and ends the trouble days later.
     fn lasts_for_days(&mut self, end: Event) {
         self.sequels.push_back((Event::TopicCreated, HOUR_MS));
-        self.sequels.push_back((end, self.dice.within(DAY_MS..=3 * DAY_MS)));
+        self.sequels.push_back((end, self.rng.within(DAY_MS..=3 * DAY_MS)));
     }
 
     /// Picks a partition that is moving, or else any.
@@ -411,8 +411,8 @@ impl Calendar {
         if let Some(moving) = cluster.image().new_replicas.keys().next() {
             return Some(*moving);
         }
-        let topic = self.topics.get(self.dice.index(self.topics.len().max(1)))?;
-        Some(tp(topic.id, self.dice.index(topic.partitions as usize) as i32))
+        let topic = self.topics.get(self.rng.index(self.topics.len().max(1)))?;
+        Some(tp(topic.id, self.rng.index(topic.partitions as usize) as i32))
     }
 
     fn pin(&mut self, cluster: &mut Cluster) -> String {
@@ -421,7 +421,7 @@ impl Calendar {
         nodes.retain(|id| cluster.image().takes_replicas(*id));
         let replicas = cluster.image().intended_replicas(tp);
         if nodes.len() >= replicas {
-            let target = (0..replicas).map(|_| nodes.swap_remove(self.dice.index(nodes.len()))).collect();
+            let target = (0..replicas).map(|_| nodes.swap_remove(self.rng.index(nodes.len()))).collect();
             cluster.reassign(tp, target);
             cluster.disks.excuse_order(tp);
         }
@@ -430,7 +430,7 @@ impl Calendar {
 
     fn elect(&mut self, cluster: &mut Cluster) -> String {
         let Some(tp) = self.partition(cluster) else { return "nothing".to_owned() };
-        cluster.elect_follower(tp, self.dice.index(60));
+        cluster.elect_follower(tp, self.rng.index(60));
         cluster.disks.excuse_order(tp);
         partition_name(cluster.image(), tp)
     }
@@ -445,7 +445,7 @@ impl Calendar {
     }
 
     fn disk_bytes(&mut self) -> u64 {
-        if self.dice.one_in(10) { DISK_BYTES / 2 } else { DISK_BYTES }
+        if self.rng.one_in(10) { DISK_BYTES / 2 } else { DISK_BYTES }
     }
 
     /// Adds a node to the rack that lacks most, or to any.
@@ -454,9 +454,9 @@ impl Calendar {
         for rack in cluster.nodes.values().filter(|node| node.is_fit()).filter_map(|node| node.rack) {
             missing[rack] -= 1;
         }
-        let any = self.dice.index(missing.len());
+        let any = self.rng.index(missing.len());
         let neediest = (0..missing.len()).filter(|rack| missing[*rack] > 0).max_by_key(|rack| missing[*rack]);
-        let rack = Some(neediest.unwrap_or(any)).filter(|_| !self.dice.one_in(6));
+        let rack = Some(neediest.unwrap_or(any)).filter(|_| !self.rng.one_in(6));
         let id = cluster.join(rack, self.disk_bytes());
         node_name(id, cluster)
     }
@@ -464,8 +464,8 @@ impl Calendar {
     /// Picks a node that is up. One in four is the controller, however large the cluster is.
     fn victim(&mut self, cluster: &Cluster) -> BrokerId {
         let fit = fit_nodes(cluster);
-        let any = self.dice.pick(&fit);
-        let is_controller = self.dice.one_in(4);
+        let any = self.rng.pick(&fit);
+        let is_controller = self.rng.one_in(4);
         cluster.controller_id().filter(|id| is_controller && fit.contains(id)).unwrap_or(any)
     }
 
@@ -473,7 +473,7 @@ impl Calendar {
         if fit_nodes(cluster).len() <= self.nodes_min() {
             self.sequels.push_back((Event::NodeJoins, HOUR_MS));
         }
-        if self.dice.one_in(4) {
+        if self.rng.one_in(4) {
             self.sequels.push_back((Event::DeadNodeRemoved, HOUR_MS));
         }
         let id = self.victim(cluster);
@@ -484,7 +484,7 @@ impl Calendar {
 
     fn restart_node(&mut self, cluster: &mut Cluster) -> String {
         let id = self.victim(cluster);
-        let process = self.dice.pick(&[Process::Stopping, Process::Ended, Process::Silent]);
+        let process = self.rng.pick(&[Process::Stopping, Process::Ended, Process::Silent]);
         // A controlled shutdown needs a controller, and the time to hand over.
         let is_controlled = process == Process::Stopping && cluster.has_majority_without(&[id]);
         if is_controlled {
@@ -499,19 +499,19 @@ impl Calendar {
 
     fn start_later(&mut self, id: BrokerId, within_ms: u64, cluster: &Cluster) {
         // Starts share their moments, because each moment costs the controller a step.
-        let at_ms = cluster.now_ms() + within_ms * self.dice.within(1..=4) / 4;
+        let at_ms = cluster.now_ms() + within_ms * self.rng.within(1..=4) / 4;
         self.timers.insert((at_ms, Timer::Start(id)));
     }
 
     fn change_controller(&mut self, cluster: &mut Cluster) -> String {
         let voters: Vec<BrokerId> = cluster.membership().voters.iter().copied().collect();
-        let id = self.dice.pick(&voters);
+        let id = self.rng.pick(&voters);
         cluster.depose(Some(id));
         format!("node {id}")
     }
 
     fn fail_zone(&mut self, event: Event, cluster: &mut Cluster) -> String {
-        let rack = Some(self.dice.pick(&live_racks(cluster)));
+        let rack = Some(self.rng.pick(&live_racks(cluster)));
         let mut nodes = fit_nodes(cluster);
         nodes.retain(|id| cluster.nodes[id].rack == rack);
         for id in &nodes {
@@ -525,7 +525,7 @@ impl Calendar {
                 }
             }
             Event::ZoneFailsForHours => {
-                self.interrupts_at_ms = Some(cluster.now_ms() + self.dice.within(HOUR_MS..=6 * HOUR_MS));
+                self.interrupts_at_ms = Some(cluster.now_ms() + self.rng.within(HOUR_MS..=6 * HOUR_MS));
                 self.sequels.push_back((Event::ZoneReturns, 0));
             }
             _ => self.lasts_for_days(Event::ZoneReturns),
@@ -565,10 +565,10 @@ impl Calendar {
     }
 
     fn create_topic(&mut self, cluster: &mut Cluster) -> bool {
-        let partitions = self.dice.magnitude(self.topic_partitions_max()).min(self.free_partitions());
-        let wanted = self.dice.pick(&[3, 3, 3, 3, 3, 3, 3, 1, 2, 5]);
+        let partitions = self.rng.magnitude(self.topic_partitions_max()).min(self.free_partitions());
+        let wanted = self.rng.pick(&[3, 3, 3, 3, 3, 3, 3, 1, 2, 5]);
         let replicas = if wanted > self.nodes_min() { 3 } else { wanted };
-        let seed = self.dice.number();
+        let seed = self.rng.number();
         let Some(id) = cluster.create_topic(partitions as usize, replicas, seed) else { return false };
         let name = cluster.image().topics[&id].name.to_string();
         let replicas = replicas as u64;
@@ -578,10 +578,10 @@ impl Calendar {
 
     fn add_partitions(&mut self, cluster: &mut Cluster) -> String {
         let free = self.free_partitions();
-        let index = self.dice.index(self.topics.len());
+        let index = self.rng.index(self.topics.len());
         let topic = &mut self.topics[index];
-        let more = self.dice.within(1..=topic.partitions).min(free);
-        let seed = self.dice.number();
+        let more = self.rng.within(1..=topic.partitions).min(free);
+        let seed = self.rng.number();
         let placed =
             placement::place(cluster.image(), Some(topic.id), more as usize, topic.replicas as usize, seed);
         let Ok(assignments) = placed else { return topic.name.clone() };
@@ -602,7 +602,7 @@ impl Calendar {
     fn fill_topics(&mut self, cluster: &mut Cluster) -> String {
         let unfilled: Vec<usize> =
             (0..self.topics.len()).filter(|index| !self.topics[*index].is_filled).collect();
-        let weights: Vec<u64> = unfilled.iter().map(|_| self.dice.magnitude(WEIGHT_MAX)).collect();
+        let weights: Vec<u64> = unfilled.iter().map(|_| self.rng.magnitude(WEIGHT_MAX)).collect();
         let replicas =
             unfilled.iter().map(|index| self.topics[*index].partitions * self.topics[*index].replicas);
         let units: u64 = replicas.zip(&weights).map(|(replicas, weight)| replicas * weight).sum();
@@ -623,8 +623,8 @@ impl Calendar {
     }
 
     fn resize_topic(&mut self, cluster: &mut Cluster) -> String {
-        let index = self.dice.index(self.topics.len());
-        let percent = self.dice.pick(&[25, 50, 75, 125, 150, 200, 300]);
+        let index = self.rng.index(self.topics.len());
+        let percent = self.rng.pick(&[25, 50, 75, 125, 150, 200, 300]);
         self.resize(index, self.topics[index].partition_bytes * percent / 100, cluster);
         format!("{} to {percent} %", self.topics[index].name)
     }
@@ -644,7 +644,7 @@ impl Calendar {
     }
 
     fn delete_topic(&mut self, cluster: &mut Cluster) -> String {
-        let index = self.dice.index(self.topics.len());
+        let index = self.rng.index(self.topics.len());
         let name = self.topics[index].name.clone();
         if cluster.order(&Command::DeleteTopic { id: self.topics[index].id }) {
             self.topics.swap_remove(index);

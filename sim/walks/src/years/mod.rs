@@ -10,14 +10,14 @@
 //! The clock jumps: by a second while the controller acts, to the end of copies while it waits for them, and by growing
 //! steps while it is quiet. So a walk costs as much as its events do, however far apart they are.
 //!
-//! The judge of outcomes is that of the small histories, and `rules` adds those for even loads. They and `least` use
-//! nothing of the controller, so that they cannot share its mistakes.
+//! The judge of outcomes is that of the small histories, and `rules` adds those for even loads. They and `lower_bound`
+//! use nothing of the controller, so that they cannot share its mistakes.
 //!
 //! The cluster is at rest when nothing has been copied or proposed for four hours. It breaks the rule `rest` if it is
 //! still busy after 90 days or 50 commands for each partition, or acts again without an event.
 
 mod calendar;
-mod least;
+mod lower_bound;
 mod plot;
 mod report;
 mod rules;
@@ -31,7 +31,7 @@ pub use report::{Episode, Report, Spread};
 use crate::cluster::{Cluster, HOUR_MS, SECOND_MS};
 use crate::outcomes::Judge;
 use calendar::{Calendar, Entry};
-use rules::Census;
+use rules::ClusterSnapshot;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline_record::TopicPartition;
@@ -138,14 +138,14 @@ impl Walk {
         if traffic.copies > 0 {
             self.moved = traffic.holders_before.keys().copied().collect();
         }
-        let census = Census::take(&self.cluster, &self.moved);
+        let snapshot = ClusterSnapshot::take(&self.cluster, &self.moved);
         let mut spent_ms = self.cluster.now_ms() - began_ms;
         match ending {
             Ending::Rested { busy_ms } => {
                 spent_ms = busy_ms;
                 // The status names a mass failure, during which nothing is balanced.
                 if !self.judge.is_mass_failure(&self.cluster) {
-                    self.findings.extend(census.broken_rules());
+                    self.findings.extend(snapshot.broken_rules());
                 }
                 self.findings.extend(self.judge.examine(&self.cluster));
             }
@@ -166,7 +166,7 @@ impl Walk {
             self.findings.extend(rules::needless_copies(&traffic, may_be_late));
         }
         self.is_reviewed = is_plain && (self.is_reviewed || traffic.has_new_controller);
-        let least_bytes = least::least_bytes(&census, &traffic);
+        let least_bytes = lower_bound::least_bytes(&snapshot, &traffic);
         assert!(
             least_bytes <= traffic.copied_bytes,
             "the lower bound {least_bytes} is above what was copied"
@@ -182,11 +182,11 @@ impl Walk {
             copied_bytes: traffic.copied_bytes,
             least_bytes,
             second_moves: traffic.moved_twice.len() as u64,
-            nodes: census.nodes.iter().filter(|node| node.is_up).count(),
+            nodes: snapshot.nodes.iter().filter(|node| node.is_up).count(),
             partitions: self.cluster.image().partitions.size(),
-            stored_bytes: census.nodes.iter().map(|node| node.bytes).sum(),
-            disk_percent: census.spread(|node| node.bytes * 100 / node.disk_bytes),
-            leaders: census.spread(|node| node.leaders),
+            stored_bytes: snapshot.nodes.iter().map(|node| node.bytes).sum(),
+            disk_percent: snapshot.spread(|node| node.bytes * 100 / node.disk_bytes),
+            leaders: snapshot.spread(|node| node.leaders),
             findings: std::mem::take(&mut self.findings),
         }
     }
@@ -228,7 +228,7 @@ impl Walk {
                 active_ms = now_ms;
                 quiet_steps = 0;
                 pause_ms = SECOND_MS;
-            } else if self.cluster.has_answer() {
+            } else if self.cluster.has_response() {
                 self.cluster.advance(SECOND_MS);
                 continue;
             } else {

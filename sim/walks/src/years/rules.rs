@@ -85,7 +85,7 @@ struct Row<'a> {
 }
 
 /// The state of all nodes and partitions at one moment.
-pub(super) struct Census<'a> {
+pub(super) struct ClusterSnapshot<'a> {
     pub cluster: &'a Cluster,
     pub nodes: Vec<NodeLoad>,
     /// Position in `nodes` for each id.
@@ -94,7 +94,7 @@ pub(super) struct Census<'a> {
     rows: Vec<Row<'a>>,
 }
 
-impl<'a> Census<'a> {
+impl<'a> ClusterSnapshot<'a> {
     /// Counts a cluster. `moved` are the partitions of the latest event that has caused copies.
     pub fn take(cluster: &'a Cluster, moved: &BTreeSet<TopicPartition>) -> Self {
         let mut nodes = Vec::new();
@@ -144,7 +144,7 @@ impl<'a> Census<'a> {
                 has_moved,
             });
         }
-        Census { cluster, nodes, positions, rows }
+        ClusterSnapshot { cluster, nodes, positions, rows }
     }
 
     /// Position of a node in `nodes`; `None` if it has been removed.

@@ -44,6 +44,6 @@ fn the_loss_of_a_node_costs_at_least_the_bytes_that_it_held() {
     walk.cluster.stop(victim, crate::cluster::Process::Silent);
     assert!(matches!(walk.settle(), Ending::Rested { .. }));
     let traffic = walk.cluster.take_traffic();
-    let least_bytes = least::least_bytes(&Census::take(&walk.cluster, &walk.moved), &traffic);
+    let least_bytes = lower_bound::least_bytes(&ClusterSnapshot::take(&walk.cluster, &walk.moved), &traffic);
     assert!((held_bytes..=traffic.copied_bytes).contains(&least_bytes), "{held_bytes}, {least_bytes}");
 }

@@ -9,7 +9,7 @@ use strandline_metadata::{Command, Group, GroupMember};
 
 impl GroupState {
     /// Handles JoinGroup. The response may come with a later event, once the next generation is agreed.
-    pub fn join(&mut self, request: JoinRequest, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
+    pub fn join(&mut self, request: JoinRequest, reply: ReplyId, now: Now) -> Vec<Effect<ClassicResponse>> {
         if let Err(error) = self.try_join(request, reply, now) {
             self.outbox.refuse(reply, error);
         }
@@ -164,7 +164,7 @@ impl GroupState {
                 let own = now.mono_ms + u64::from(member.info.rebalance_timeout_ms);
                 *sync_deadline = Some(sync_deadline.map_or(own, |d| d.max(own)));
             }
-            let response = self.join_answer(&id, wait, None);
+            let response = self.join_response(&id, wait, None);
             self.outbox.reply(wait.reply, response);
         }
     }
@@ -364,9 +364,14 @@ impl GroupState {
             .map(|(n, _)| n)
     }
 
-    /// The JoinGroup answer for a member of the agreed generation. `was` is the id of the member that it
+    /// The JoinGroup response for a member of the agreed generation. `was` is the id of the member that it
     /// replaced.
-    pub(super) fn join_answer(&self, id: &Arc<str>, wait: JoinWait, was: Option<&Arc<str>>) -> Answer {
+    pub(super) fn join_response(
+        &self,
+        id: &Arc<str>,
+        wait: JoinWait,
+        was: Option<&Arc<str>>,
+    ) -> ClassicResponse {
         let agreed = self.agreed.as_ref().expect("only agreed generations are sent to members");
         let leads = agreed.leader.as_ref() == Some(id);
         let leader = agreed.leader.clone().unwrap_or_default();
@@ -378,7 +383,7 @@ impl GroupState {
             None => (leader, false),
         };
         let members = if leader == *id { joined_members(agreed) } else { Vec::new() };
-        Answer::Join(JoinAnswer {
+        ClassicResponse::Join(JoinResponse {
             generation: agreed.generation,
             protocol_type: agreed.protocol_type.clone(),
             protocol: agreed.protocol.clone(),

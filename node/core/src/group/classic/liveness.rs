@@ -35,7 +35,7 @@ impl GroupState {
         member_id: &Arc<str>,
         instance_id: Option<&str>,
         now: Now,
-    ) -> (Result<(), GroupError>, Vec<Effect<Answer>>) {
+    ) -> (Result<(), GroupError>, Vec<Effect<ClassicResponse>>) {
         let result = self.try_leave(member_id, instance_id, now);
         (result, self.finish())
     }
@@ -101,7 +101,7 @@ impl GroupState {
     }
 
     /// The client that waited for this response has disconnected. Its session time-out starts now.
-    pub fn abandon(&mut self, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
+    pub fn abandon(&mut self, reply: ReplyId, now: Now) -> Vec<Effect<ClassicResponse>> {
         for replacement in self.replacing.values_mut() {
             replacement.wait = replacement.wait.filter(|w| w.reply != reply);
         }
@@ -123,7 +123,7 @@ impl GroupState {
     }
 
     /// Handles deadlines. Due at [`Self::next_deadline`]; an earlier or later call does no harm.
-    pub fn tick(&mut self, now: Now) -> Vec<Effect<Answer>> {
+    pub fn tick(&mut self, now: Now) -> Vec<Effect<ClassicResponse>> {
         if self.next_deadline().is_none_or(|deadline| deadline > now.mono_ms) {
             return Vec::new();
         }

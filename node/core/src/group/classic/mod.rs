@@ -4,10 +4,10 @@
 //!              first join                all joined, or deadline
 //!   Empty ──────────────────► Preparing ───────────────────────────► Agreeing
 //!     ▲                         ▲    ▲                                  │ image shows the generation:
-//!     │ last member gone        │    │ join, leave, expiry              ▼ JoinGroup is answered
+//!     │ last member gone        │    │ join, leave, expiry              ▼ JoinGroup responses
 //!     └── (Agreeing, empty) ◄───┤    └─────────────────────────── Completing
 //!                               │                                       │ leader's SyncGroup → PutAssignment,
-//!                               │ join, leave, expiry                   ▼ image shows it: SyncGroup is answered
+//!                               │ join, leave, expiry                   ▼ image shows it: SyncGroup responses
 //!                               └───────────────────────────────────── Stable
 //! ```
 //!
@@ -36,9 +36,9 @@
 //! * a static member whose subscribed topics changed while it was absent causes a rebalance (Kafka misses the
 //!   change until the next one).
 
-mod agree;
 mod join;
 mod liveness;
+mod proposals;
 mod state;
 mod sync;
 mod types;

@@ -36,7 +36,7 @@ pub struct GroupState {
     /// The leader's assignments, proposed with `PutAssignment` (Completing only).
     pub(super) pending_assignment: Option<PendingAssignment>,
     next_member_seq: u64,
-    pub(super) outbox: Outbox<Answer>,
+    pub(super) outbox: Outbox<ClassicResponse>,
     /// Time of the next deadline, or earlier.
     deadline: Option<u64>,
 }
@@ -160,7 +160,7 @@ impl GroupState {
 
     /// This broker is no longer the coordinator: refuses all waiting requests, so that the clients look for
     /// the new one.
-    pub fn unload(mut self) -> Vec<Effect<Answer>> {
+    pub fn unload(mut self) -> Vec<Effect<ClassicResponse>> {
         self.refuse_all(&GroupError::NotCoordinator);
         self.outbox.take()
     }
@@ -348,7 +348,7 @@ impl GroupState {
     }
 
     /// Completes the handling of an event and returns its effects.
-    pub(super) fn finish(&mut self) -> Vec<Effect<Answer>> {
+    pub(super) fn finish(&mut self) -> Vec<Effect<ClassicResponse>> {
         self.recompute_deadline();
         self.check_invariants();
         self.outbox.take()

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl GroupState {
-    /// Handles SyncGroup, which is answered once the generation's assignments are agreed.
-    pub fn sync(&mut self, request: SyncRequest, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
+    /// Handles SyncGroup, which gets its response once the generation's assignments are agreed.
+    pub fn sync(&mut self, request: SyncRequest, reply: ReplyId, now: Now) -> Vec<Effect<ClassicResponse>> {
         if let Err(error) = self.try_sync(request, reply, now) {
             self.outbox.refuse(reply, error);
         }
@@ -44,7 +44,7 @@ impl GroupState {
         member.extend_session(now);
         member.synced = true;
         if agreed.assigned {
-            let response = self.sync_answer(&id);
+            let response = self.sync_response(&id);
             self.outbox.reply(reply, response);
             return Ok(());
         }
@@ -64,10 +64,10 @@ impl GroupState {
         Ok(())
     }
 
-    pub(super) fn sync_answer(&self, id: &Arc<str>) -> Answer {
+    pub(super) fn sync_response(&self, id: &Arc<str>) -> ClassicResponse {
         let agreed = self.agreed.as_ref().expect("only agreed assignments are sent to members");
         assert!(agreed.assigned, "only agreed assignments are sent to members");
-        Answer::Sync(SyncAnswer {
+        ClassicResponse::Sync(SyncResponse {
             protocol_type: agreed.protocol_type.clone(),
             protocol: agreed.protocol.clone(),
             assignment: agreed.members[id].assignment.clone(),

@@ -84,9 +84,9 @@ pub struct SyncRequest {
     pub assignments: Vec<(Arc<str>, Arc<[u8]>)>,
 }
 
-/// Answer to a successful JoinGroup.
+/// Response to a successful JoinGroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     pub generation: Generation,
     pub protocol_type: Arc<str>,
     pub protocol: Arc<str>,
@@ -98,7 +98,7 @@ pub struct JoinAnswer {
     pub skip_assignment: bool,
 }
 
-/// A member in the JoinGroup answer for the leader.
+/// A member in the JoinGroup response for the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
     pub member_id: Arc<str>,
@@ -107,19 +107,19 @@ pub struct JoinedMember {
     pub metadata: Arc<[u8]>,
 }
 
-/// Answer to a successful SyncGroup.
+/// Response to a successful SyncGroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyncAnswer {
+pub struct SyncResponse {
     pub protocol_type: Arc<str>,
     pub protocol: Arc<str>,
     pub assignment: Arc<[u8]>,
 }
 
-/// Answer to a request that may have waited.
+/// Response to a request that may have waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Join(JoinAnswer),
-    Sync(SyncAnswer),
+pub enum ClassicResponse {
+    Join(JoinResponse),
+    Sync(SyncResponse),
 }
 
 /// State of a group for DescribeGroups.

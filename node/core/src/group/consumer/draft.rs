@@ -191,7 +191,7 @@ impl Draft {
     }
 
     /// Returns the change to propose, or `None` if the draft equals the agreed state.
-    pub fn change_from(&self, agreed: Option<&ConsumerGroup>, now_ms: i64) -> Option<ConsumerGroupChange> {
+    pub fn change_from(&self, agreed: Option<&ConsumerGroup>, wall_ms: i64) -> Option<ConsumerGroupChange> {
         let empty = ConsumerGroup::empty();
         let before = agreed.unwrap_or(&empty);
         if same_content(before, &self.group) {
@@ -208,7 +208,7 @@ impl Draft {
                 .map(|id| (id.clone(), None))
                 .chain(changed.map(|(id, member)| (id.clone(), Some(member.clone()))))
                 .collect(),
-            changed_at_ms: now_ms,
+            changed_at_ms: wall_ms,
         })
     }
 }

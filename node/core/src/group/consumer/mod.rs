@@ -1,12 +1,12 @@
 //! The coordinator of a group of the consumer protocol (KIP-848): [`ConsumerGroupState`].
 //!
 //! ```text
-//!   heartbeat ──► changes nothing: answered at once, nothing proposed
+//!   heartbeat ──► changes nothing: response at once, nothing proposed
 //!       │
 //!       └──► queue ──► draft of the next agreed state ──► AlterConsumerGroup (compare-and-set)
 //!   time: sessions, ──►  │  requests, removals, a new          │
 //!   revocations          │  target if needed, one step         ▼
-//!   topics ─────────────►┘  for each member that asks    image shows it: its requests are answered, and
+//!   topics ─────────────►┘  for each member that asks    image shows it: its requests get responses, and
 //!                                                        the next draft is built from later requests
 //! ```
 //!

@@ -85,9 +85,9 @@ impl HeartbeatRequest {
     }
 }
 
-/// Answer to a ConsumerGroupHeartbeat.
+/// Response to a ConsumerGroupHeartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatResponse {
     pub member_id: Arc<str>,
     /// The member's new epoch, or [`LEAVE_EPOCH`] or [`LEAVE_TEMPORARILY_EPOCH`] for a member that left.
     pub epoch: i32,
@@ -97,7 +97,7 @@ pub struct HeartbeatAnswer {
     pub assignment: Option<Partitions>,
 }
 
-pub type HeartbeatResult = Result<HeartbeatAnswer, GroupError>;
+pub type HeartbeatResult = Result<HeartbeatResponse, GroupError>;
 
 /// The agreed state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

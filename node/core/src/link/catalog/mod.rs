@@ -1,14 +1,14 @@
 //! Decides how this cluster follows the other one's topics, settings, access rules, quotas, users and schemas.
 //!
-//! * here: which topics to create, grow, mark or delete
+//! * this file: which topics to create, grow, mark or delete
 //! * [`settings`]: the settings of a copy
 //! * [`access`]: which rules, quotas and users to add and remove
 //! * [`schemas`]: the changes of a mirror's registry
 //!
-//! A copy that is deleted here comes back. A topic that is missing there is marked once up to five brokers are asked by
-//! name, most of them respond, and all responses agree. `--follow-deletes` deletes it after another 10 s. A topic is
-//! marked as recreated if it has another id. Without ids (before Kafka 2.8), it is marked if it has fewer partitions or
-//! returns after a gap; otherwise only the comparison of records notices that.
+//! A copy that is deleted locally comes back. A topic that is missing remotely is marked once up to five brokers are
+//! asked by name, most of them respond, and all responses agree. `--follow-deletes` deletes it after another 10 s. A
+//! topic is marked as recreated if it has another id. Without ids (before Kafka 2.8), it is marked if it has fewer
+//! partitions or returns after a gap; otherwise only the comparison of records notices that.
 //!
 //! A default of the other cluster is copied if it keeps more records than ours, or is another cleanup policy, timestamp
 //! type or batch size. With `dedup.key`, a copy drops no record, and learns the keys as it appends.
@@ -41,41 +41,41 @@ const INGEST_TOPICS: [&str; 7] = [
 
 /// A topic as the other cluster shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TopicThere {
+pub struct RemoteTopic {
     /// `None` before Kafka 2.8.
     pub id: Option<Uuid>,
     pub partitions: usize,
 }
 
-/// A topic's place in the link that another Strandline cluster has to this one.
+/// A topic's state in the link that another Strandline cluster has to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlaceThere {
+pub enum RemoteLinkState {
     /// The topic is a copy, or does not belong to that link.
     NoOrigin,
     Open,
     Returning,
 }
 
-/// The next step for a topic there that has no linked topic here.
+/// The next step for a remote topic that has no linked local topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Joining {
+pub enum NewTopicStep {
     /// Create a copy.
     Create,
-    /// Another topic has the name here. An operator must delete or exclude it.
+    /// Another local topic has the name. An operator must delete or exclude it.
     Conflict,
     Ignore,
 }
 
 /// The next step for a linked topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Following {
+pub enum LinkedTopicStep {
     /// Add partitions, up to this number.
     Grow(usize),
     /// Set or clear the mark.
     Mark(Option<TopicMark>),
-    /// Record the topic's id there.
+    /// Record the topic's remote id.
     LearnId(Uuid),
-    /// The topic is marked as deleted, is still missing there, and the link follows deletions.
+    /// The topic is marked as deleted, is still missing remotely, and the link follows deletions.
     Delete,
 }
 
@@ -86,13 +86,13 @@ pub fn selects(link: &Link, name: &str) -> bool {
     is_meant && link.topics.matches(name) && check_topic_name(name).is_ok()
 }
 
-/// Whether any Strandline cluster may create this topic for itself. A link to Kafka leaves such a topic here alone.
+/// Whether any Strandline cluster may create this topic for itself. A link to Kafka leaves such a local topic alone.
 pub fn is_on_every_cluster(name: &str) -> bool {
     INGEST_TOPICS.contains(&name)
 }
 
-/// Whether the state that belongs to no topic comes from there. It stops coming from Kafka at the cutover, so that
-/// clearing out the old cluster changes nothing here.
+/// Whether the state that belongs to no topic comes from the remote cluster. It stops coming from Kafka at the cutover,
+/// so that clearing out the old cluster changes nothing locally.
 pub fn follows_access(image: &Image, link: &Link) -> bool {
     match link.kind {
         LinkKind::Kafka => {
@@ -102,13 +102,17 @@ pub fn follows_access(image: &Image, link: &Link) -> bool {
     }
 }
 
-/// Returns the role to store. `there` is the other cluster's role and number of copies, unless its release has no roles.
+/// Returns the role to store. `remote` is the other cluster's role and number of copies, if its release has roles.
 ///
 /// Both are primaries after a switch or a rejoin if the former primary keeps a topic that the other one never got. The
 /// cluster that copies from the other one then gives way.
-pub fn settled_role(links: &Links, link: &str, there: Option<(Option<LinkRole>, usize)>) -> Option<LinkRole> {
+pub fn settled_role(
+    links: &Links,
+    link: &str,
+    remote: Option<(Option<LinkRole>, usize)>,
+) -> Option<LinkRole> {
     let own = links.role(link);
-    let Some((role, copies)) = there else { return links.role_by_topics(link).or(own) };
+    let Some((role, copies)) = remote else { return links.role_by_topics(link).or(own) };
     match links.count_copies(link).cmp(&copies) {
         Ordering::Greater if role == own => Some(LinkRole::Mirror),
         Ordering::Less if role == own => Some(LinkRole::Primary),
@@ -116,18 +120,19 @@ pub fn settled_role(links: &Links, link: &str, there: Option<(Option<LinkRole>, 
     }
 }
 
-/// Decides about a selected topic there that is not in the link here. `place` is `None` for a link to Kafka.
-pub fn join(name: &str, exists_here: bool, place: Option<PlaceThere>) -> Joining {
-    match (place, exists_here) {
-        // The copy there of a topic that was deleted here must not bring that topic back.
-        (Some(PlaceThere::NoOrigin), _) => Joining::Ignore,
-        (_, false) => Joining::Create,
-        (None, true) if is_on_every_cluster(name) => Joining::Ignore,
-        (_, true) => Joining::Conflict,
+/// Decides about a selected remote topic that is not in this cluster's link. `remote_state` is `None` for a link to
+/// Kafka.
+pub fn join(name: &str, exists_locally: bool, remote_state: Option<RemoteLinkState>) -> NewTopicStep {
+    match (remote_state, exists_locally) {
+        // The remote copy of a topic that was deleted locally must not bring that topic back.
+        (Some(RemoteLinkState::NoOrigin), _) => NewTopicStep::Ignore,
+        (_, false) => NewTopicStep::Create,
+        (None, true) if is_on_every_cluster(name) => NewTopicStep::Ignore,
+        (_, true) => NewTopicStep::Conflict,
     }
 }
 
-/// Whether the catalog watches a linked topic: records come from there, or go to a topic that is known to exist there.
+/// Whether the catalog watches a linked topic: records come from the remote topic, or go to one that is known to exist.
 pub fn is_watched(image: &Image, topic: &Topic, linked: &LinkedTopic) -> bool {
     let has_existed = linked.remote_id.is_some() || !linked.opened_at.is_empty();
     linked.state.pulls() || image.links.pushes(topic.id) && has_existed
@@ -139,41 +144,45 @@ pub fn needs_confirmation(
     link: &Link,
     topic: &Topic,
     linked: &LinkedTopic,
-    there: Option<TopicThere>,
+    remote: Option<RemoteTopic>,
 ) -> bool {
-    match follow(link, topic, linked, there) {
-        Some(Following::Delete | Following::Mark(Some(TopicMark::Deleted))) => true,
-        Some(Following::Mark(Some(TopicMark::Recreated))) => there.and_then(|there| there.id).is_none(),
+    match follow(link, topic, linked, remote) {
+        Some(LinkedTopicStep::Delete | LinkedTopicStep::Mark(Some(TopicMark::Deleted))) => true,
+        Some(LinkedTopicStep::Mark(Some(TopicMark::Recreated))) => {
+            remote.and_then(|remote| remote.id).is_none()
+        }
         _ => false,
     }
 }
 
-/// Decides about a watched topic. `there` is `None` if it does not exist there.
+/// Decides about a watched topic. `remote` is `None` if it does not exist remotely.
 pub fn follow(
     link: &Link,
     topic: &Topic,
     linked: &LinkedTopic,
-    there: Option<TopicThere>,
-) -> Option<Following> {
+    remote: Option<RemoteTopic>,
+) -> Option<LinkedTopicStep> {
     use TopicMark::{Deleted, Recreated, Stopped};
-    let mark = |next: TopicMark| (linked.mark.as_ref() != Some(&next)).then_some(Following::Mark(Some(next)));
+    let mark =
+        |next: TopicMark| (linked.mark.as_ref() != Some(&next)).then_some(LinkedTopicStep::Mark(Some(next)));
     if matches!(linked.mark, Some(Stopped(_))) {
         return None;
     }
-    let Some(there) = there else {
+    let Some(remote) = remote else {
         let may_delete = link.follow_deletes && linked.state == LinkState::Copying;
-        return mark(Deleted).or(may_delete.then_some(Following::Delete));
+        return mark(Deleted).or(may_delete.then_some(LinkedTopicStep::Delete));
     };
     let partitions = topic.partitions as usize;
     let was_gone = matches!(linked.mark, Some(Deleted | Recreated));
-    match (linked.remote_id, there.id) {
+    match (linked.remote_id, remote.id) {
         (Some(known), Some(id)) if known != id => return mark(Recreated),
         // The mark came from an outdated view.
-        (Some(_), Some(_)) if was_gone => return Some(Following::Mark(None)),
+        (Some(_), Some(_)) if was_gone => return Some(LinkedTopicStep::Mark(None)),
         (Some(_), Some(_)) => {}
-        _ if was_gone || linked.state.pulls() && there.partitions < partitions => return mark(Recreated),
-        (None, Some(id)) if linked.state.pulls() => return Some(Following::LearnId(id)),
+        _ if was_gone || linked.state.pulls() && remote.partitions < partitions => return mark(Recreated),
+        (None, Some(id)) if linked.state.pulls() => return Some(LinkedTopicStep::LearnId(id)),
         _ => {}
     }
-    (linked.state.pulls() && there.partitions > partitions).then_some(Following::Grow(there.partitions))
+    (linked.state.pulls() && remote.partitions > partitions)
+        .then_some(LinkedTopicStep::Grow(remote.partitions))
 }

@@ -11,9 +11,9 @@ use strandline_metadata::{MetadataVersion, TopicConfigs, TopicSettings};
 
 pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 
-/// Keys whose default there is taken if it keeps more than the default here. A negative value means no limit.
+/// Keys whose remote default is copied if it keeps more than the local one. A negative value means no limit.
 const KEEPING: [&str; 4] = [RETENTION_MS, RETENTION_BYTES, DELETE_RETENTION_MS, MIN_COMPACTION_LAG_MS];
-/// Keys whose default there is taken if it differs. A larger batch than there could not go back.
+/// Keys whose remote default is copied if it differs. A batch above the remote limit could not be copied back.
 const EQUAL: [&str; 6] =
     [CLEANUP_POLICY, COMPRESSION_TYPE, GZIP_LEVEL, ZSTD_LEVEL, "message.timestamp.type", MAX_MESSAGE_BYTES];
 /// Keys for which Redpanda has -1, which means never, and Kafka and this cluster have no such value.
@@ -25,12 +25,12 @@ const OF_BROKERS: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 /// Prefix of the keys that each cluster changes for itself, because it has its own bucket or none.
 const OF_BUCKET: &str = "remote.";
-/// Keys for tiered topics only. Their defaults there are taken, or the copy could fill the disks.
+/// Keys for tiered topics only. Their remote defaults are copied, or the copy could fill the disks.
 const LOCAL_RETENTION: [&str; 2] = [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS];
 
-/// The settings of a topic there.
+/// The settings of a remote topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SettingsThere {
+pub struct RemoteSettings {
     /// Every key with the value in force.
     pub values: BTreeMap<String, String>,
     /// The keys that are set on the topic itself.
@@ -43,14 +43,14 @@ pub struct SettingsThere {
 
 /// The settings for a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct CopySettings {
     /// Valid together.
     pub configs: TopicConfigs,
-    /// Keys of the topic there that the copy does not get.
+    /// Keys of the remote topic that the copy does not get.
     pub dropped: Vec<String>,
 }
 
-impl SettingsThere {
+impl RemoteSettings {
     pub fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str)
     }
@@ -75,15 +75,20 @@ impl SettingsThere {
         self
     }
 
-    /// Says for each configured value how it acts differently on a copy with the values `here` in force.
-    pub fn differences(&self, here: &TopicConfigs, replicas: usize, version: MetadataVersion) -> Vec<String> {
+    /// Says for each configured value how it acts differently on a copy with the values `local` in force.
+    pub fn differences(
+        &self,
+        local: &TopicConfigs,
+        replicas: usize,
+        version: MetadataVersion,
+    ) -> Vec<String> {
         let difference = |key: &str| {
             let value = self.get(key).filter(|_| !OF_BROKERS.contains(&key))?;
             let Some(usable) = usable(key, value) else {
-                // [`Wanted::dropped`] has the topic's own.
+                // [`CopySettings::dropped`] has the topic's own.
                 return (!self.own.contains(key)).then(|| format!("{key}={value} has no equivalent"));
             };
-            let in_force = &*configs::in_effect(key, configs::effective(here, key)?);
+            let in_force = &*configs::in_effect(key, configs::effective(local, key)?);
             let is_same = match key {
                 MIN_INSYNC_REPLICAS => {
                     let limited =
@@ -97,7 +102,8 @@ impl SettingsThere {
             };
             let is_intake =
                 || TopicSettings::from_configs(&[(key.into(), usable.clone())].into(), 1).has_intake_rules();
-            let is_unused = key == "flush.ms" && configs::effective(here, configs::FLUSH) != Some("interval");
+            let is_unused =
+                key == "flush.ms" && configs::effective(local, configs::FLUSH) != Some("interval");
             if !configs::has_effect(key, value) || is_unused {
                 (value != configs::find(key).ok()?.default).then(|| format!("{key}={value} has no effect"))
             } else if !is_same {
@@ -114,7 +120,7 @@ impl SettingsThere {
         self.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 
-    /// Whether consumers there may get records that are not on the brokers' disks.
+    /// Whether remote consumers may get records that are not on the brokers' disks.
     pub fn is_tiered(&self) -> bool {
         ["remote.storage.enable", "redpanda.remote.read"].into_iter().any(|key| self.get(key) == Some("true"))
     }
@@ -134,9 +140,9 @@ impl SettingsThere {
 
     /// Returns the settings with which a copy is created. It is tiered like its original if this cluster
     /// `can_tier`, but never with uploads turned off: its own bucket has nothing yet.
-    pub fn for_new_copy(&self, defaults: &TopicConfigs, can_tier: bool) -> Wanted {
+    pub fn for_new_copy(&self, defaults: &TopicConfigs, can_tier: bool) -> CopySettings {
         let mut wanted = self.wanted(defaults);
-        // If the other cluster does not tell a limit, the default here must not delete records that it keeps.
+        // If the other cluster does not report a limit, the local default must not delete records that it keeps.
         for key in [RETENTION_MS, RETENTION_BYTES] {
             if self.get(key).is_none() && configs::effective(defaults, key) != Some("-1") {
                 wanted.configs.insert(key.into(), "-1".into());
@@ -156,8 +162,8 @@ impl SettingsThere {
     }
 
     /// Returns the settings that a copy follows. `defaults` are those of this node.
-    pub fn wanted(&self, defaults: &TopicConfigs) -> Wanted {
-        let mut wanted = Wanted::default();
+    pub fn wanted(&self, defaults: &TopicConfigs) -> CopySettings {
+        let mut wanted = CopySettings::default();
         let limit = |value: &str| value.parse::<u64>().unwrap_or(u64::MAX);
         for (key, value) in self.values.iter().filter(|(key, _)| is_shared(key)) {
             let is_own = self.own.contains(key);
@@ -187,7 +193,7 @@ impl SettingsThere {
         wanted
     }
 
-    /// Returns the keys that are set on a topic here, and that its copy there lacks or has with another value.
+    /// Returns the keys that are set on a local topic, and that its remote copy lacks or has with another value.
     pub fn lacking(&self, own: &TopicConfigs, inherited: Option<&BTreeSet<Arc<str>>>) -> Vec<Arc<str>> {
         let differs = |key: &str, value: &str| {
             let is_copied = is_shared(key)

@@ -1,4 +1,4 @@
-use super::settings::SettingsThere;
+use super::settings::RemoteSettings;
 use super::*;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::TopicConfigs;
@@ -27,12 +27,12 @@ fn linked(id: Option<Uuid>, state: LinkState, mark: Option<TopicMark>) -> Linked
     LinkedTopic { mark, ..LinkedTopic::new(&link(), id, state, 0) }
 }
 
-fn there(id: Option<Uuid>, partitions: usize) -> Option<TopicThere> {
-    Some(TopicThere { id, partitions })
+fn remote(id: Option<Uuid>, partitions: usize) -> Option<RemoteTopic> {
+    Some(RemoteTopic { id, partitions })
 }
 
-fn settings(own: &[(&str, &str)], defaults: &[(&str, &str)]) -> SettingsThere {
-    SettingsThere {
+fn settings(own: &[(&str, &str)], defaults: &[(&str, &str)]) -> RemoteSettings {
+    RemoteSettings {
         copy_version: None,
         configured: own.iter().chain(defaults).map(|(key, _)| (*key).to_owned()).collect(),
         values: own.iter().chain(defaults).map(|(key, value)| (key.to_string(), value.to_string())).collect(),
@@ -56,36 +56,39 @@ fn internal_topics_are_copied_only_by_name() {
 fn a_mirror_copies_the_ingest_topics_or_says_why_not() {
     let mirror = Link { kind: LinkKind::Strandline, ..link() };
     assert!(selects(&mirror, "ingest.events") && selects(&mirror, "ingest.clicks"));
-    assert_eq!(join("ingest.events", true, Some(PlaceThere::Open)), Joining::Conflict);
-    assert_eq!(join("ingest.clicks", true, None), Joining::Conflict);
+    assert_eq!(join("ingest.events", true, Some(RemoteLinkState::Open)), NewTopicStep::Conflict);
+    assert_eq!(join("ingest.clicks", true, None), NewTopicStep::Conflict);
 }
 
 #[test]
 fn a_copy_is_created_only_of_an_origin_and_never_over_another_topic() {
-    assert_eq!([join("t", false, None), join("t", false, Some(PlaceThere::Open))], [Joining::Create; 2]);
-    assert_eq!(join("t", false, Some(PlaceThere::NoOrigin)), Joining::Ignore);
+    assert_eq!(
+        [join("t", false, None), join("t", false, Some(RemoteLinkState::Open))],
+        [NewTopicStep::Create; 2]
+    );
+    assert_eq!(join("t", false, Some(RemoteLinkState::NoOrigin)), NewTopicStep::Ignore);
     assert_eq!(
         [join("t", true, None), join("ingest.events", true, None)],
-        [Joining::Conflict, Joining::Ignore]
+        [NewTopicStep::Conflict, NewTopicStep::Ignore]
     );
 }
 
 #[test]
 fn a_copy_grows_and_stops_with_the_topic_there() {
-    let step = |id, mark, there| follow(&link(), &topic(), &linked(id, LinkState::Copying, mark), there);
+    let step = |id, mark, remote| follow(&link(), &topic(), &linked(id, LinkState::Copying, mark), remote);
     let deleted = Some(TopicMark::Deleted);
     let recreated = Some(TopicMark::Recreated);
-    assert_eq!(step(Some(ONE), None, there(Some(ONE), 3)), Some(Following::Grow(3)));
-    assert_eq!(step(Some(ONE), None, there(Some(ONE), 1)), None);
-    assert_eq!(step(Some(ONE), None, there(Some(TWO), 3)), Some(Following::Mark(recreated.clone())));
-    assert_eq!(step(Some(ONE), None, None), Some(Following::Mark(deleted.clone())));
+    assert_eq!(step(Some(ONE), None, remote(Some(ONE), 3)), Some(LinkedTopicStep::Grow(3)));
+    assert_eq!(step(Some(ONE), None, remote(Some(ONE), 1)), None);
+    assert_eq!(step(Some(ONE), None, remote(Some(TWO), 3)), Some(LinkedTopicStep::Mark(recreated.clone())));
+    assert_eq!(step(Some(ONE), None, None), Some(LinkedTopicStep::Mark(deleted.clone())));
     assert_eq!(step(Some(ONE), deleted.clone(), None), None);
-    assert_eq!(step(Some(ONE), deleted.clone(), there(Some(ONE), 2)), Some(Following::Mark(None)));
-    assert_eq!(step(None, None, there(Some(ONE), 2)), Some(Following::LearnId(ONE)));
+    assert_eq!(step(Some(ONE), deleted.clone(), remote(Some(ONE), 2)), Some(LinkedTopicStep::Mark(None)));
+    assert_eq!(step(None, None, remote(Some(ONE), 2)), Some(LinkedTopicStep::LearnId(ONE)));
     // Without ids, only a gap or fewer partitions show it, and the mark stays.
-    assert_eq!(step(None, deleted, there(None, 2)), Some(Following::Mark(recreated.clone())));
-    assert_eq!(step(None, None, there(None, 1)), Some(Following::Mark(recreated.clone())));
-    assert_eq!(step(None, recreated, there(Some(ONE), 3)), None);
+    assert_eq!(step(None, deleted, remote(None, 2)), Some(LinkedTopicStep::Mark(recreated.clone())));
+    assert_eq!(step(None, None, remote(None, 1)), Some(LinkedTopicStep::Mark(recreated.clone())));
+    assert_eq!(step(None, recreated, remote(Some(ONE), 3)), None);
 }
 
 #[test]
@@ -94,14 +97,14 @@ fn only_a_copying_topic_follows_a_deletion_and_only_when_it_is_confirmed() {
     for state in LinkState::ALL {
         let linked = linked(Some(ONE), state, Some(TopicMark::Deleted));
         let is_copying = state == LinkState::Copying;
-        assert_eq!(follow(&link, &topic(), &linked, None), is_copying.then_some(Following::Delete));
+        assert_eq!(follow(&link, &topic(), &linked, None), is_copying.then_some(LinkedTopicStep::Delete));
         assert_eq!(needs_confirmation(&link, &topic(), &linked, None), is_copying);
     }
 }
 
 #[test]
 fn a_copy_gets_the_settings_there_and_the_defaults_that_keep_more() {
-    let there = settings(
+    let remote = settings(
         &[("segment.bytes", "14"), ("confluent.tier.enable", "true"), ("retention.bytes", "9")],
         &[
             ("retention.ms", "-1"),
@@ -110,7 +113,7 @@ fn a_copy_gets_the_settings_there_and_the_defaults_that_keep_more() {
             ("other", "1"),
         ],
     );
-    let wanted = there.wanted(&TopicConfigs::new());
+    let wanted = remote.wanted(&TopicConfigs::new());
     let expected = [
         ("segment.bytes", "14"),
         ("retention.bytes", "9"),
@@ -142,21 +145,21 @@ fn a_copy_gets_the_declared_number_as_soon_as_its_cluster_can_store_it() {
 #[test]
 fn redpandas_values_for_never_do_not_become_the_shortest_times() {
     let never = [("delete.retention.ms", "-1"), ("segment.ms", "-1")];
-    let there = settings(&never, &[("redpanda.remote.read", "true")]);
+    let remote = settings(&never, &[("redpanda.remote.read", "true")]);
     let expected = [("delete.retention.ms", "3153600000000"), ("segment.ms", "3153600000000")];
-    assert_eq!(there.wanted(&TopicConfigs::new()).configs, configs(&expected));
-    assert!(there.is_tiered());
+    assert_eq!(remote.wanted(&TopicConfigs::new()).configs, configs(&expected));
+    assert!(remote.is_tiered());
 }
 
 #[test]
 fn an_empty_cleanup_policy_keeps_everything() {
-    let there = settings(&[("cleanup.policy", ""), ("retention.ms", "1")], &[]);
+    let remote = settings(&[("cleanup.policy", ""), ("retention.ms", "1")], &[]);
     assert_eq!(
-        there.wanted(&TopicConfigs::new()).configs,
+        remote.wanted(&TopicConfigs::new()).configs,
         configs(&[("cleanup.policy", ""), ("retention.ms", "1")])
     );
     assert_eq!(
-        there.for_version(strandline_metadata::MetadataVersion::V12).wanted(&TopicConfigs::new()).configs,
+        remote.for_version(strandline_metadata::MetadataVersion::V12).wanted(&TopicConfigs::new()).configs,
         configs(&[("retention.ms", "-1"), ("retention.bytes", "-1")])
     );
 }
@@ -165,33 +168,33 @@ fn an_empty_cleanup_policy_keeps_everything() {
 fn each_value_that_acts_differently_on_a_copy_is_named() {
     use strandline_metadata::MetadataVersion as V;
     let own = [("preallocate", "true"), ("max.message.bytes", "99999999"), ("segment.ms", "5")];
-    let there =
+    let remote =
         settings(&own, &[("compression.type", "zstd"), ("retention.ms", "7"), ("min.insync.replicas", "1")]);
-    let here = there.wanted(&TopicConfigs::new()).configs;
+    let local = remote.wanted(&TopicConfigs::new()).configs;
     let named = [
         "max.message.bytes=99999999 becomes 62914560",
         "preallocate=true has no effect",
         "retention.ms=7 becomes 604800000",
     ];
-    assert_eq!(there.differences(&here, 1, V::V13), named);
-    assert_eq!(there.differences(&here, 3, V::V13)[1], "min.insync.replicas=1 becomes 2");
+    assert_eq!(remote.differences(&local, 1, V::V13), named);
+    assert_eq!(remote.differences(&local, 3, V::V13)[1], "min.insync.replicas=1 becomes 2");
     assert_eq!(
-        there.differences(&here, 1, V::V12)[0],
+        remote.differences(&local, 1, V::V12)[0],
         "compression.type=zstd has no effect before metadata version 13"
     );
 }
 
 #[test]
 fn following_settings_leaves_local_keys_and_the_hold_on_deletions_out() {
-    let mut there = settings(
+    let mut remote = settings(
         &[("retention.ms", "5"), ("delete.retention.ms", "999999999999")],
         &[("segment.ms", "604800000"), ("min.insync.replicas", "1"), ("dedup.key", "none")],
     );
-    there.without_hold(None);
+    remote.without_hold(None);
     let own =
         configs(&[("segment.ms", "1"), ("flush", "os"), ("min.insync.replicas", "3"), ("dedup.key", "key")]);
     let inherited = BTreeSet::from(["min.insync.replicas".into()]);
-    let (set, unset) = there.changes(&TopicConfigs::new(), &own, Some(&inherited));
+    let (set, unset) = remote.changes(&TopicConfigs::new(), &own, Some(&inherited));
     assert_eq!(
         (set, unset),
         (configs(&[("retention.ms", "5")]), BTreeSet::from(["dedup.key".into(), "segment.ms".into()]))
@@ -200,15 +203,15 @@ fn following_settings_leaves_local_keys_and_the_hold_on_deletions_out() {
 
 #[test]
 fn only_copied_items_are_replaced_and_removed() {
-    let there = BTreeMap::from([("new", 1), ("copied", 2), ("own", 3), ("equal", 4)]);
-    let here = BTreeMap::from([("copied", 0), ("own", 0), ("equal", 4), ("gone", 5), ("local", 6)]);
+    let remote = BTreeMap::from([("new", 1), ("copied", 2), ("own", 3), ("equal", 4)]);
+    let local = BTreeMap::from([("copied", 0), ("own", 0), ("equal", 4), ("gone", 5), ("local", 6)]);
     let noted = BTreeSet::from(["copied", "gone"]);
-    let changes = access::compare(&there, |key| here.get(key).copied(), &noted, false);
+    let changes = access::compare(&remote, |key| local.get(key).copied(), &noted, false);
     let note = vec!["new"];
     let put = vec![("copied", 2), ("new", 1)];
     let remove = vec!["gone"];
     assert_eq!(changes, access::Changes { note, put, remove });
-    assert_eq!(access::compare(&there, |key| here.get(key).copied(), &noted, true).note, ["equal", "new"]);
+    assert_eq!(access::compare(&remote, |key| local.get(key).copied(), &noted, true).note, ["equal", "new"]);
 }
 
 #[test]

@@ -1,22 +1,22 @@
-//! Decides which committed offsets a link copies here, and which it sends there.
+//! Decides which committed offsets a link copies from the remote cluster, and which it sends back.
 //!
 //! Both sides have the same record at the same offset, so an offset is copied as it is. It is only ever lowered, to the
 //! end of the log that receives it: a group may then read records again, but it skips none.
 //!
 //! Offsets are copied without leader epochs: a consumer that finds an epoch above the partition's waits for it forever.
 //!
-//! Only copied offsets are removed, and only offsets that were committed here are sent. A mirror sends only those
+//! Only copied offsets are removed, and only offsets that were committed locally are sent. A mirror sends only those
 //! committed since the topic's entry last changed, because a former primary's older ones may lie above the coming cut.
 //! With members on both sides, each side keeps its own offsets.
 //!
-//! `apply` refuses copied offsets for a group that has moved here, has members here or has offsets in an open
-//! transaction. Otherwise a late copy, or a moment without members, would bring old offsets back.
+//! `apply` refuses copied offsets for a group that has moved to this cluster, has local members or has offsets in an
+//! open transaction. Otherwise a late copy, or a moment without members, would bring old offsets back.
 
 mod merge;
 mod snapshots;
 
-pub use merge::{Circumstances, Merge, NoteChanges, arrival_notes, has_run_here};
-pub use snapshots::{Ends, Snapshot, Snapshots};
+pub use merge::{Merge, MergeContext, NoteChanges, arrival_notes, has_run_here};
+pub use snapshots::{Snapshot, Snapshots, TopicHighWatermarks};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,18 +38,18 @@ pub struct Position {
 /// Positions of one group.
 pub type Positions = BTreeMap<TopicPartition, Position>;
 
-/// A group's offsets there, by topic name and partition. `None`: the partition has one that cannot be read now.
-pub type OffsetsThere = BTreeMap<(String, i32), Option<Position>>;
+/// A group's remote offsets, by topic name and partition. `None`: the partition has one that cannot be read now.
+pub type RemoteGroupOffsets = BTreeMap<(String, i32), Option<Position>>;
 
-/// The changes that bring a group's offsets here up to those there.
+/// The changes that bring a group's local offsets up to the remote ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetCopy {
-    /// Each with the offset that the group has here.
+    /// Each with the group's local offset.
     changes: BTreeMap<TopicPartition, (Position, Option<Offset>)>,
-    /// After the changes, the group has every offset that it has there.
+    /// After the changes, the group has all of its remote offsets.
     pub is_complete: bool,
-    /// After the changes, a partition here still has no offset although it has one there. A consumer would start it as
-    /// its `auto.offset.reset` says, and might skip records.
+    /// After the changes, a partition still has no local offset although it has a remote one. A consumer would start it
+    /// as its `auto.offset.reset` says, and might skip records.
     pub lacks_offset: bool,
     /// Index of the image with which the offsets were compared.
     pub seen: u64,
@@ -76,8 +76,8 @@ impl Position {
 }
 
 impl OffsetCopy {
-    /// Compares a group's offsets on both sides. Only offsets that came from there are removed.
-    pub fn plan(image: &Image, link: &Link, group: &Arc<str>, there: &OffsetsThere) -> Self {
+    /// Compares a group's offsets on both sides. Only copied offsets are removed.
+    pub fn plan(image: &Image, link: &Link, group: &Arc<str>, remote: &RemoteGroupOffsets) -> Self {
         let mut copy = OffsetCopy {
             changes: BTreeMap::new(),
             is_complete: true,
@@ -86,7 +86,7 @@ impl OffsetCopy {
         };
         // A former primary's offsets become copies, or a group that is deleted now would return with the next switch.
         let adopts = link.kind == LinkKind::Strandline && !has_run_here(image, link, group);
-        for ((name, number), position) in there {
+        for ((name, number), position) in remote {
             let Some(topic) = image.topic_by_name(name) else {
                 copy.is_complete &= !link.topics.matches(name);
                 continue;
@@ -101,17 +101,19 @@ impl OffsetCopy {
                 continue;
             };
             let position = position.at_most(common_end(image, tp));
-            let here = image.position(group, tp);
-            if here.is_none_or(|here| Position::of(here) != position || adopts && !here.origin.is_copied()) {
-                copy.changes.insert(tp, (position, here.map(|here| here.offset)));
+            let local = image.position(group, tp);
+            if local
+                .is_none_or(|local| Position::of(local) != position || adopts && !local.origin.is_copied())
+            {
+                copy.changes.insert(tp, (position, local.map(|local| local.offset)));
             }
         }
-        for (tp, here) in image.positions(group).filter(|(_, here)| here.origin.is_copied()) {
+        for (tp, local) in image.positions(group).filter(|(_, local)| local.origin.is_copied()) {
             let name = image.topics.get(&tp.topic).map(|topic| topic.name.to_string()).unwrap_or_default();
             if image.links.shares_offsets(&link.name, tp.topic)
-                && !there.contains_key(&(name, tp.partition.0))
+                && !remote.contains_key(&(name, tp.partition.0))
             {
-                copy.changes.insert(tp, (Position { offset: NO_OFFSET, metadata: None }, Some(here.offset)));
+                copy.changes.insert(tp, (Position { offset: NO_OFFSET, metadata: None }, Some(local.offset)));
             }
         }
         copy
@@ -119,7 +121,7 @@ impl OffsetCopy {
 
     /// The partitions in which the group moves forward, so that [`OffsetCopy::limit`] needs their ends.
     pub fn advancing(&self) -> impl Iterator<Item = TopicPartition> + '_ {
-        let advances = |(position, here): &(Position, Option<Offset>)| Some(position.offset) > *here;
+        let advances = |(position, local): &(Position, Option<Offset>)| Some(position.offset) > *local;
         self.changes.iter().filter(move |(_, change)| advances(change)).map(|(tp, _)| *tp)
     }
 
@@ -128,9 +130,9 @@ impl OffsetCopy {
         self.advancing().map(|tp| (tp, self.changes[&tp].0.clone())).collect()
     }
 
-    /// The partitions in which the group gets its first offset here.
+    /// The partitions in which the group gets its first local offset.
     pub fn new_partitions(&self) -> impl Iterator<Item = TopicPartition> + '_ {
-        self.changes.iter().filter(|(_, (_, here))| here.is_none()).map(|(tp, _)| *tp)
+        self.changes.iter().filter(|(_, (_, local))| local.is_none()).map(|(tp, _)| *tp)
     }
 
     /// Whether there is nothing to change.
@@ -150,14 +152,14 @@ impl OffsetCopy {
         released: impl Fn(TopicPartition) -> Option<Position>,
         start: impl Fn(TopicPartition) -> Option<Position>,
     ) {
-        self.changes.retain(|tp, (position, here)| {
-            let safe = released(*tp).or_else(|| start(*tp).filter(|_| here.is_none()));
-            if safe.as_ref().map(|safe| safe.offset).max(*here) >= Some(position.offset) {
+        self.changes.retain(|tp, (position, local)| {
+            let safe = released(*tp).or_else(|| start(*tp).filter(|_| local.is_none()));
+            if safe.as_ref().map(|safe| safe.offset).max(*local) >= Some(position.offset) {
                 return true;
             }
             self.is_complete = false;
-            let Some(safe) = safe.filter(|safe| Some(safe.offset) > *here) else {
-                self.lacks_offset |= here.is_none();
+            let Some(safe) = safe.filter(|safe| Some(safe.offset) > *local) else {
+                self.lacks_offset |= local.is_none();
                 return false;
             };
             *position = safe;
@@ -165,35 +167,36 @@ impl OffsetCopy {
         });
     }
 
-    /// Lowers offsets to the ends of the logs here. An end that is unknown or too low, as after a leader's restart,
+    /// Lowers offsets to the local log ends. An end that is unknown or too low, as after a leader's restart,
     /// never takes a group back.
     pub fn limit(&mut self, end_of: impl Fn(TopicPartition) -> Option<Offset>) {
-        self.changes.retain(|tp, (position, here)| {
-            let end = end_of(*tp).max(*here);
+        self.changes.retain(|tp, (position, local)| {
+            let end = end_of(*tp).max(*local);
             if end >= Some(position.offset) {
                 return true;
             }
             self.is_complete = false;
             self.lacks_offset |= end.is_none();
             position.offset = end.unwrap_or(NO_OFFSET);
-            end != *here
+            end != *local
         });
     }
 
     /// The offsets for `Command::CopyOffsets`.
-    pub fn offsets(&self, now_ms: i64) -> Vec<(TopicPartition, CommittedOffset)> {
+    pub fn offsets(&self, wall_ms: i64) -> Vec<(TopicPartition, CommittedOffset)> {
         let committed = |Position { offset, metadata }: Position| CommittedOffset {
             offset,
             leader_epoch: None,
             metadata,
-            commit_time_ms: now_ms,
+            commit_time_ms: wall_ms,
             origin: Default::default(),
         };
         self.changes.iter().map(|(tp, (position, _))| (*tp, committed(position.clone()))).collect()
     }
 }
 
-/// The offset above which the two sides have different records: a topic without a way back parts where it opened.
+/// The offset above which the two sides have different records: without a way back, they diverge where the topic
+/// opened.
 pub(super) fn common_end(image: &Image, tp: TopicPartition) -> Offset {
     match image.links.topic(tp.topic) {
         Some(topic) if !topic.state.pulls() && !image.links.pushes(tp.topic) => {

@@ -22,23 +22,24 @@ const WAITING_MAX: usize = 8;
 const LONG_WAIT_MS: u64 = 5_000;
 
 /// High watermarks by topic name and partition number. `None`: it is not known.
-pub type Ends = BTreeMap<String, Vec<Option<Offset>>>;
+pub type TopicHighWatermarks = BTreeMap<String, Vec<Option<Offset>>>;
 
-/// Offsets of groups there, and the high watermarks there that were read after them.
+/// Remote offsets of groups, and the remote high watermarks that were read after them.
 #[derive(Clone, Debug)]
 pub struct Snapshot<P = Position> {
     /// By group.
     pub offsets: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
     /// Of all topics that the mirror is to copy, also those that it has not created yet.
-    pub ends: Ends,
+    pub ends: TopicHighWatermarks,
 }
 
-/// See the module. `P` is a committed offset, or the progress of a share group.
+/// The snapshots that wait for their records, and the released offsets. `P` is a committed offset, or the progress of a
+/// share group.
 #[derive(Debug)]
 pub struct Snapshots<P = Position> {
     waiting: VecDeque<Snapshot<P>>,
     released: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
-    /// Time since which none was reached.
+    /// Time since which the copy has reached no snapshot.
     stalled_since_ms: Option<u64>,
 }
 
@@ -57,15 +58,20 @@ impl<P: Clone> Snapshots<P> {
     }
 
     /// Releases the newest snapshot that the copy has reached. After a long wait, returns a partition that lacks records.
-    pub fn release(&mut self, image: &Image, here: &Ends, now_ms: u64) -> Option<(String, usize)> {
-        let reached = self.waiting.iter().rposition(|snapshot| snapshot.lacking(here).next().is_none());
+    pub fn release(
+        &mut self,
+        image: &Image,
+        local: &TopicHighWatermarks,
+        now_ms: u64,
+    ) -> Option<(String, usize)> {
+        let reached = self.waiting.iter().rposition(|snapshot| snapshot.lacking(local).next().is_none());
         if let Some(snapshot) = reached.and_then(|last| self.waiting.drain(..=last).next_back()) {
             (self.released, self.stalled_since_ms) = (snapshot.offsets, None);
         }
         // In a switch of some topics, the others stay with a primary that is alive. Writers must not wait for them.
         let is_closing = |id| image.links.state(id) == Some(LinkState::Closing);
         let newest = self.waiting.back()?;
-        if !newest.lacking(here).any(|(name, _)| image.topic_by_name(name).is_some_and(|t| is_closing(t.id)))
+        if !newest.lacking(local).any(|(name, _)| image.topic_by_name(name).is_some_and(|t| is_closing(t.id)))
         {
             for (group, offsets) in &newest.offsets {
                 for (tp, position) in offsets.iter().filter(|(tp, _)| is_closing(tp.topic)) {
@@ -77,7 +83,7 @@ impl<P: Clone> Snapshots<P> {
         self.waiting
             .front()
             .filter(|_| is_long)?
-            .lacking(here)
+            .lacking(local)
             .next()
             .map(|(name, number)| (name.to_owned(), number))
     }
@@ -89,9 +95,9 @@ impl<P: Clone> Snapshots<P> {
 }
 
 impl<P> Snapshot<P> {
-    fn lacking<'a>(&'a self, here: &'a Ends) -> impl Iterator<Item = (&'a str, usize)> {
+    fn lacking<'a>(&'a self, local: &'a TopicHighWatermarks) -> impl Iterator<Item = (&'a str, usize)> {
         self.ends.iter().flat_map(move |(name, ends)| {
-            let reached = move |number: usize| *here.get(name)?.get(number)?;
+            let reached = move |number: usize| *local.get(name)?.get(number)?;
             let lacks = move |number: &usize| {
                 ends[*number].is_none_or(|end| end > reached(*number).unwrap_or(Offset::ZERO))
             };

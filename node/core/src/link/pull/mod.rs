@@ -1,7 +1,7 @@
-//! Copying one partition from another cluster, during one leadership here.
+//! Copying one partition from another cluster, during one local leadership.
 //!
 //! ```text
-//!                       there is shorter              out of range
+//!                       remote is shorter             out of range
 //!   Unjoined ─ survey ─┬────────────────▶ Probing ───────────────────┐
 //!      ▲               └─▶ Comparing the tails ── they differ ──▶ Searching ──▶ Diverged
 //!      │                        │ equal
@@ -10,21 +10,22 @@
 //!
 //! Invariants:
 //! * Records are appended and the log start is followed only after the tails were found equal, with no change of the
-//!   leader there, no broken connection and no failure since.
-//! * A lower high watermark there is no loss by itself: the leader there must also refuse a fetch at our log end.
+//!   remote leader, no broken connection and no failure since.
+//! * A lower remote high watermark is no loss by itself: the remote leader must also refuse a fetch at our log end.
 //! * The position is the log end. Nothing has to be remembered across a restart.
 //!
 //! The tail is the last eight batches, or fewer if they exceed 1 MiB. Records are compared instead of epochs, because
-//! that works with every version, in both directions and after losses. The comparison skips a batch there that was
+//! that works with every version, in both directions and after losses. The comparison skips a remote batch that was
 //! damaged after it was copied. In a compacted topic, a record that only one side has is no difference, unless it lies
-//! after the last one here, where the copy has the fillers of a transaction that the other side never saw. The
+//! after the last local one, where the copy has the fillers of a transaction that the other side never saw. The
 //! exception is a key whose tombstone is older than `delete.retention.ms`.
 //!
-//! Topic ids show that the topic there was recreated. Before Kafka 2.8, a copy stops if it has no record in common with
-//! the log there.
+//! Topic ids show that the remote topic was recreated. Before Kafka 2.8, a copy stops if it has no record in common
+//! with the remote log.
 //!
-//! Retention pauses in a copy, and compaction runs. The log start follows the one there, up to the high watermark here.
-//! With a start time, the offset is looked up only while the log starts at 0, and never lies above its first record.
+//! Retention pauses in a copy, and compaction runs. The log start follows the remote one, up to the local high
+//! watermark. With a start time, the offset is looked up only while the log starts at 0, and never lies above its first
+//! record.
 //!
 //! Appends do not wait for acknowledgements. A node asks for at most 128 MiB of one link at a time, and for nothing
 //! while its journal is behind or its disk nearly full. Nodes share the link's rate by the number of partitions that
@@ -35,7 +36,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-pub use search::Compared;
+pub use search::ComparisonResult;
 
 pub use lag::Lag;
 use search::{Search, Verdict};
@@ -55,25 +56,25 @@ const STOPPED_RETRY_MS: u64 = 5_000;
 /// The offsets of both logs with which a join begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Survey {
-    /// The log start offset here.
+    /// The local log start offset.
     pub start: Offset,
-    /// The log end offset here.
+    /// The local log end offset.
     pub end: Offset,
-    /// First offset of the last few batches here.
+    /// First offset of the last few local batches.
     pub tail: Offset,
-    /// The log here has no committed record from this offset on.
+    /// The local log has no committed record from this offset on.
     pub records_end: Offset,
-    /// The log start offset there.
-    pub start_there: Offset,
-    /// The high watermark there.
-    pub end_there: Offset,
+    /// The remote log start offset.
+    pub remote_start: Offset,
+    /// The remote high watermark.
+    pub remote_end: Offset,
     /// Records below this offset are older than the link copies.
     pub since: Offset,
 }
 
 /// The offsets in a response to a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EndsThere {
+pub struct RemoteOffsetBounds {
     pub log_start: Offset,
     /// First offset of the oldest open transaction, or the high watermark.
     pub stable_end: Offset,
@@ -82,48 +83,49 @@ pub struct EndsThere {
 
 /// The next step of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum PullAction {
     /// Nothing, until time has passed or the divergence is settled.
     Nothing,
     /// Nothing, until the followers have acknowledged more.
     Acknowledgements,
     /// The offsets of both logs: [`Pull::surveyed`].
     Survey,
-    /// A fetch at our log end, whose records do not matter: [`Pull::answered`] or [`Pull::out_of_range`].
+    /// A fetch at our log end, whose records do not matter: [`Pull::fetched`] or [`Pull::out_of_range`].
     Probe(Offset),
-    /// A fetch, and a comparison of its records with ours: [`Pull::answered`], then [`Pull::compared`].
+    /// A fetch, and a comparison of its records with ours: [`Pull::fetched`], then [`Pull::compared`].
     /// `records_end` is that of the [`Survey`].
     Compare { from: Offset, records_end: Offset },
-    /// Fillers up to the first offset that is copied: [`Pull::appended`]. `missed` of these offsets were deleted there
-    /// while they waited to be copied.
+    /// Fillers up to the first offset that is copied: [`Pull::appended`]. `missed` of these offsets were deleted
+    /// remotely while they waited to be copied.
     Fill { from: Offset, to: Offset, missed: u64 },
-    /// A fetch, and an append of its records: [`Pull::answered`], then [`Pull::appended`].
+    /// A fetch, and an append of its records: [`Pull::fetched`], then [`Pull::appended`].
     Copy(Offset),
 }
 
-/// Records here that the other side does not have.
+/// Local records that the other side does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Divergence {
     /// The first of their offsets.
     pub at: Offset,
-    /// The log end here.
+    /// The local log end.
     pub end: Offset,
-    /// The log there ended below `end`.
+    /// The remote log ended below `end`.
     pub is_shorter: bool,
-    /// The log here is not empty, and no record of it was found there. The topic there may be another of the same name.
+    /// The local log is not empty, and the remote one has none of its records. The remote topic may be another of the
+    /// same name.
     pub is_unrelated: bool,
 }
 
 /// Reason why a copy makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hindrance {
+pub enum PullFailure {
     /// It should pass by itself.
     Waiting(String),
     /// It needs an operator. The copy is tried again from time to time.
     Stopped(String),
 }
 
-/// Names one attempt to join and copy. Results of an earlier attempt must be dropped.
+/// Identifies one attempt to join and copy. Results of an earlier attempt must be dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt(u64);
 
@@ -139,9 +141,9 @@ enum Stage {
 #[derive(Clone, Copy, Debug)]
 struct Copying {
     end: Offset,
-    start_there: Offset,
+    remote_start: Offset,
     since: Offset,
-    /// Offsets from here on count as missed if they are deleted there.
+    /// Offsets from this one on count as missed if the remote cluster deletes them.
     expected_from: Option<Offset>,
     is_appending: bool,
 }
@@ -151,15 +153,15 @@ struct Copying {
 pub struct Pull {
     stage: Stage,
     attempt: Attempt,
-    /// The offsets there that this attempt has heard last.
-    response: Option<EndsThere>,
-    end_there: Option<Offset>,
-    /// A fetch at the log end has been answered.
+    /// The remote offsets in this attempt's last response.
+    response: Option<RemoteOffsetBounds>,
+    remote_end: Option<Offset>,
+    /// A fetch at the log end has got its response.
     has_fetched: bool,
     /// End offset and size of appends above the high watermark.
     unacknowledged: VecDeque<(Offset, u64)>,
     lag: Lag,
-    /// Offset of the open transaction there before which the copy stands, and the time since when.
+    /// Offset of the open remote transaction that blocks the copy, and the time since when.
     blocked: Option<(Offset, u64)>,
     retry_ms: u64,
     waiting: Option<String>,
@@ -172,7 +174,7 @@ impl Default for Pull {
             stage: Stage::Unjoined { retry_at_ms: 0 },
             attempt: Attempt::default(),
             response: None,
-            end_there: None,
+            remote_end: None,
             has_fetched: false,
             unacknowledged: VecDeque::new(),
             lag: Lag::default(),
@@ -186,42 +188,42 @@ impl Default for Pull {
 
 impl Pull {
     /// Returns the next step.
-    pub fn want(&self, now_ms: u64) -> Want {
+    pub fn next_action(&self, now_ms: u64) -> PullAction {
         match self.stage {
-            Stage::Unjoined { retry_at_ms } if retry_at_ms <= now_ms => Want::Survey,
-            Stage::Unjoined { .. } | Stage::Diverged(_) => Want::Nothing,
-            Stage::Probing(survey) => Want::Probe(survey.end),
+            Stage::Unjoined { retry_at_ms } if retry_at_ms <= now_ms => PullAction::Survey,
+            Stage::Unjoined { .. } | Stage::Diverged(_) => PullAction::Nothing,
+            Stage::Probing(survey) => PullAction::Probe(survey.end),
             Stage::Comparing(Survey { records_end, .. }, search) => {
-                Want::Compare { from: search.position(), records_end }
+                PullAction::Compare { from: search.position(), records_end }
             }
-            Stage::Copying(Copying { end, start_there, since, expected_from, .. }) => {
-                let to = start_there.max(since);
+            Stage::Copying(Copying { end, remote_start, since, expected_from, .. }) => {
+                let to = remote_start.max(since);
                 if end < to {
                     let missed = expected_from.map_or(0, |first| to.get() - first.max(end).min(to).get());
-                    Want::Fill { from: end, to, missed: missed.unsigned_abs() }
+                    PullAction::Fill { from: end, to, missed: missed.unsigned_abs() }
                 } else if self.awaits_acknowledgements() {
-                    Want::Acknowledgements
+                    PullAction::Acknowledgements
                 } else {
-                    Want::Copy(end)
+                    PullAction::Copy(end)
                 }
             }
         }
     }
 
-    /// Begins a new attempt, because the leader there may have changed or the log here has.
+    /// Begins a new attempt, because the remote leader may have changed or the local log has.
     pub fn restart(&mut self) {
         self.retry_at(0);
     }
 
     /// Ends the attempt. The next one begins after a pause.
-    pub fn failed(&mut self, hindrance: Hindrance, now_ms: u64) {
-        match hindrance {
-            Hindrance::Waiting(reason) => {
+    pub fn failed(&mut self, failure: PullFailure, now_ms: u64) {
+        match failure {
+            PullFailure::Waiting(reason) => {
                 self.retry_at(now_ms + self.retry_ms);
                 self.retry_ms = (self.retry_ms * 2).min(RETRY_MAX_MS);
                 self.waiting = Some(reason);
             }
-            Hindrance::Stopped(reason) => {
+            PullFailure::Stopped(reason) => {
                 self.retry_at(now_ms + STOPPED_RETRY_MS);
                 (self.waiting, self.stopped) = (None, Some(reason));
             }
@@ -237,45 +239,45 @@ impl Pull {
     /// Begins the join.
     pub fn surveyed(&mut self, survey: Survey) {
         let survey = Survey {
-            start_there: survey.start_there.min(survey.end_there),
-            since: survey.since.min(survey.end_there),
+            remote_start: survey.remote_start.min(survey.remote_end),
+            since: survey.since.min(survey.remote_end),
             ..survey
         };
-        let Survey { start_there: log_start, end_there: high_watermark, .. } = survey;
+        let Survey { remote_start: log_start, remote_end: high_watermark, .. } = survey;
         // A fetch session may leave the partition out of its responses from the start.
-        self.response = Some(EndsThere { log_start, stable_end: high_watermark, high_watermark });
-        self.end_there = Some(high_watermark);
+        self.response = Some(RemoteOffsetBounds { log_start, stable_end: high_watermark, high_watermark });
+        self.remote_end = Some(high_watermark);
         self.waiting = None;
         self.lag.forget();
-        if survey.end_there < survey.end {
+        if survey.remote_end < survey.end {
             self.stage = Stage::Probing(survey);
         } else {
             self.search(survey, Search::of_tail(survey.floor(), survey.tail, survey.end));
         }
     }
 
-    /// Takes the offsets of a response without an error, to a fetch that was sent at `asked_at_ms`. `None`: the response says
-    /// that they have not changed.
-    pub fn answered(&mut self, ends: Option<EndsThere>, asked_at_ms: u64, now_ms: u64) {
+    /// Records the offsets of a response without an error, to a fetch that was sent at `asked_at_ms`. `None`: the
+    /// response says that they have not changed.
+    pub fn fetched(&mut self, ends: Option<RemoteOffsetBounds>, asked_at_ms: u64, now_ms: u64) {
         if let Stage::Probing(_) = self.stage {
             let reason = "the high watermark of the other cluster is below the end of the copy";
-            return self.failed(Hindrance::Waiting(reason.to_owned()), now_ms);
+            return self.failed(PullFailure::Waiting(reason.to_owned()), now_ms);
         }
         self.response = ends.or(self.response);
         let Some(ends) = self.response else { return };
-        self.end_there = Some(ends.high_watermark);
+        self.remote_end = Some(ends.high_watermark);
         let position = match &mut self.stage {
             Stage::Comparing(_, search) if ends.high_watermark < search.limit() => {
                 return self
-                    .failed(Hindrance::Waiting("the other log has become shorter".to_owned()), now_ms);
+                    .failed(PullFailure::Waiting("the other log has become shorter".to_owned()), now_ms);
             }
             Stage::Comparing(_, search) => search.position(),
             Stage::Copying(copying) => {
                 // The fetch was in range, whatever the response claims.
-                copying.start_there = ends.log_start.min(copying.end);
+                copying.remote_start = ends.log_start.min(copying.end);
                 let end = copying.end;
                 self.has_fetched = true;
-                self.lag.sighted(ends.high_watermark, asked_at_ms);
+                self.lag.sample(ends.high_watermark, asked_at_ms);
                 if ends.stable_end <= end {
                     self.succeeded();
                 }
@@ -288,16 +290,18 @@ impl Pull {
         self.blocked = is_blocked.then(|| known.unwrap_or((ends.stable_end, now_ms)));
     }
 
-    /// Takes the response OFFSET_OUT_OF_RANGE.
+    /// Handles the response OFFSET_OUT_OF_RANGE.
     pub fn out_of_range(&mut self, now_ms: u64) {
         match self.stage {
-            Stage::Probing(survey) => self.search(survey, Search::below(survey.floor(), survey.end_there)),
-            _ => self.failed(Hindrance::Waiting("the other log no longer has the offset".to_owned()), now_ms),
+            Stage::Probing(survey) => self.search(survey, Search::below(survey.floor(), survey.remote_end)),
+            _ => {
+                self.failed(PullFailure::Waiting("the other log no longer has the offset".to_owned()), now_ms)
+            }
         }
     }
 
-    /// Takes the result of [`Want::Compare`].
-    pub fn compared(&mut self, compared: Compared) {
+    /// Records the result of [`PullAction::Compare`].
+    pub fn compared(&mut self, compared: ComparisonResult) {
         if let Stage::Comparing(survey, mut search) = self.stage {
             search.compared(compared);
             self.search(survey, search);
@@ -305,19 +309,19 @@ impl Pull {
     }
 
     fn search(&mut self, survey: Survey, search: Search) {
-        let Survey { start, end, start_there, end_there, since, .. } = survey;
+        let Survey { start, end, remote_start, remote_end, since, .. } = survey;
         self.stage = match search.verdict() {
             None => Stage::Comparing(survey, search),
             Some(Verdict::Diverged { at, related }) => Stage::Diverged(Divergence {
                 at,
                 end,
-                is_shorter: end_there < end,
+                is_shorter: remote_end < end,
                 is_unrelated: !related && start < end,
             }),
             Some(Verdict::Same) => {
                 // A new copy has missed nothing of a log that begins above 0.
                 let expected_from = (self.has_fetched || end > Offset::ZERO).then_some(since);
-                Stage::Copying(Copying { end, start_there, since, expected_from, is_appending: false })
+                Stage::Copying(Copying { end, remote_start, since, expected_from, is_appending: false })
             }
         };
     }
@@ -329,7 +333,7 @@ impl Pull {
         }
     }
 
-    /// Takes the log end after an append of `bytes`.
+    /// Records the log end after an append of `bytes`.
     pub fn appended(&mut self, end: Offset, bytes: u64) {
         let Stage::Copying(copying) = &mut self.stage else { return };
         (copying.end, copying.is_appending) = (end, false);
@@ -346,7 +350,7 @@ impl Pull {
         (self.waiting, self.stopped, self.retry_ms) = (None, None, RETRY_MS);
     }
 
-    /// Takes the present offsets of the log here. Returns the offset to which its start may be raised.
+    /// Records the current offsets of the local log. Returns the offset to which its start may be raised.
     pub fn observed(&mut self, high_watermark: Offset, end: Offset) -> Option<Offset> {
         let acknowledged = self.unacknowledged.partition_point(|(end, _)| *end <= high_watermark);
         self.unacknowledged.drain(..acknowledged);
@@ -357,12 +361,12 @@ impl Pull {
             return None;
         }
         // The start passes `since` in one step: a later leader looks that offset up only while the log starts at 0.
-        (high_watermark >= copying.since).then(|| copying.start_there.max(copying.since).min(high_watermark))
+        (high_watermark >= copying.since).then(|| copying.remote_start.max(copying.since).min(high_watermark))
     }
 
-    /// Takes a high watermark there that was asked for outside a join, for display only.
-    pub fn glimpsed(&mut self, end_there: Offset) {
-        self.end_there = Some(end_there);
+    /// Records a remote high watermark that was asked for outside a join, for display only.
+    pub fn note_remote_end(&mut self, remote_end: Offset) {
+        self.remote_end = Some(remote_end);
     }
 
     /// The present attempt.
@@ -370,12 +374,12 @@ impl Pull {
         self.attempt
     }
 
-    /// Whether the logs are known to be equal as far as the one here reaches.
+    /// Whether the logs are known to be equal as far as the local one reaches.
     pub fn is_joined(&self) -> bool {
         matches!(self.stage, Stage::Copying(_)) && self.stopped.is_none()
     }
 
-    /// Whether an attempt is under way, so that the leader there is not in doubt.
+    /// Whether an attempt is under way, so that the remote leader is not in doubt.
     pub fn is_in_contact(&self) -> bool {
         !matches!(self.stage, Stage::Unjoined { .. })
     }
@@ -390,17 +394,17 @@ impl Pull {
         if let Stage::Diverged(divergence) = self.stage { Some(divergence) } else { None }
     }
 
-    /// The high watermark there, as last seen.
-    pub fn end_there(&self) -> Option<Offset> {
-        self.end_there
+    /// The remote high watermark, as last seen.
+    pub fn remote_end(&self) -> Option<Offset> {
+        self.remote_end
     }
 
-    /// The time before which everything that the other side has acknowledged is acknowledged here too.
+    /// The time before which everything that the other side has acknowledged is acknowledged locally too.
     pub fn complete_at_ms(&self) -> Option<u64> {
         self.lag.complete_at_ms()
     }
 
-    /// First offset of the open transaction there that holds the copy up, and the time since which it does.
+    /// First offset of the open remote transaction that blocks the copy, and the time since which it does.
     pub fn blocked(&self) -> Option<(Offset, u64)> {
         self.blocked
     }
@@ -419,6 +423,6 @@ impl Pull {
 impl Survey {
     /// The first offset at which both logs must agree.
     fn floor(&self) -> Offset {
-        self.start.max(self.start_there).max(self.since)
+        self.start.max(self.remote_start).max(self.since)
     }
 }

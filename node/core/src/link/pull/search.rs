@@ -1,4 +1,4 @@
-//! The comparison of two logs, one fetch at a time: first their tails and, if those differ, a search by halves for the
+//! The comparison of two logs, one fetch at a time: first their tails and, if those differ, a binary search for the
 //! first difference.
 //!
 //! Two logs that diverged at some offset differ nearly everywhere after it, so equal records at a probe vouch for all
@@ -8,7 +8,7 @@ use strandline_record::Offset;
 
 /// Result of comparing both logs from the offset that was fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compared {
+pub struct ComparisonResult {
     /// No difference was found below this offset.
     pub upto: Offset,
     /// Both sides have an equal record below `upto`. Fillers and compacted ranges prove nothing.
@@ -65,9 +65,9 @@ impl Search {
         self.high
     }
 
-    /// Takes the result of a comparison.
-    pub fn compared(&mut self, compared: Compared) {
-        let Compared { upto, has_equal, differs } = compared;
+    /// Records the result of a comparison.
+    pub fn compared(&mut self, compared: ComparisonResult) {
+        let ComparisonResult { upto, has_equal, differs } = compared;
         self.related |= has_equal;
         if differs && upto < self.high {
             self.difference = Some(upto);

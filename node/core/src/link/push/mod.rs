@@ -1,9 +1,9 @@
 //! The way back: copying one partition to a Kafka cluster with Produce, at equal offsets.
 //!
-//! Kafka assigns the offsets itself, so the copy relies on being the only writer there, and checks every response.
+//! Kafka assigns the offsets itself, so the copy relies on being the topic's only writer, and checks every response.
 //!
-//! * [`Survey`] finds out where the log there ends, whether it equals this one, and which sequence number comes next.
-//! * [`Shape::next`] turns the log from that offset on into one batch, or into a number of offsets without records.
+//! * [`Survey`] finds out where the remote log ends, whether it equals this one, and which sequence number comes next.
+//! * [`BatchFormat::next`] turns the log from that offset on into one batch, or a number of offsets without records.
 //! * [`Sequencer`] stamps the batches. All leaders of a partition use one producer id and continue each other's
 //!   sequence numbers, so Kafka refuses a late request of an earlier leader, or takes the new one for its repetition.
 //!
@@ -28,23 +28,23 @@ mod survey;
 mod tests;
 mod topics;
 
-pub use outgoing::{Outgoing, Shape};
-pub use survey::{Divergence, OwnLog, Survey, Surveyed, strays_in};
-pub use topics::{created_here, only_here, settings_there};
+pub use outgoing::{BatchFormat, Outgoing};
+pub use survey::{Divergence, LocalLog, Survey, SurveyResult, strays_in};
+pub use topics::{created_locally, local_only, remote_settings};
 
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_record::{Offset, ProducerEpoch, ProducerStamp, sequence_plus};
 
 /// Time for which the first batch of a sequence must be refused before a new epoch begins. Until then, batches of an
-/// earlier leader may still appear below the high watermark there.
+/// earlier leader may still appear below the remote high watermark.
 const FIRST_BATCH_PATIENCE_MS: u64 = 5_000;
-/// The same for a later batch. Longer than a dead follower there holds the high watermark back.
+/// The same for a later batch. Longer than a dead remote follower holds the high watermark back.
 const LATER_BATCH_PATIENCE_MS: u64 = 120_000;
 
 /// The reason why the other side has not appended a batch where it was expected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SequenceRefusal {
-    /// It expects another sequence number, or answered with another offset.
+    /// It expects another sequence number, or responded with another offset.
     OutOfOrder,
     /// It has seen a later epoch of the producer.
     Fenced,
@@ -84,8 +84,8 @@ impl Sequencer {
         self.next.is_none()
     }
 
-    /// Takes the result of a survey.
-    pub fn surveyed(&mut self, found: &Surveyed) {
+    /// Records the result of a survey.
+    pub fn surveyed(&mut self, found: &SurveyResult) {
         if self.raised_at == Some(found.end) {
             return;
         }

@@ -10,7 +10,7 @@ use strandline_record::{
 /// Largest size of a merged batch before compression; below Kafka's default of `max.message.bytes`.
 const MERGED_BYTES_MAX: usize = 900_000;
 
-/// A piece of the log, beginning at the end of the log there.
+/// A piece of the log, beginning at the end of the remote log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outgoing {
     /// A batch as a producer sends it, with a record at each of its `count` offsets.
@@ -21,20 +21,20 @@ pub enum Outgoing {
 
 /// The batches that the other side accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct BatchFormat {
     /// Whether it knows zstd (Kafka 2.1). Otherwise such records are compressed with gzip.
     pub has_zstd: bool,
     /// Set after it has refused a batch as too large.
     max_bytes: Option<usize>,
 }
 
-impl Default for Shape {
+impl Default for BatchFormat {
     fn default() -> Self {
-        Shape { has_zstd: true, max_bytes: None }
+        BatchFormat { has_zstd: true, max_bytes: None }
     }
 }
 
-impl Shape {
+impl BatchFormat {
     /// Returns the first piece of `log`; `None` if that covers no offset. With `is_single`, a batch has one record.
     ///
     /// Small batches are merged, because each takes a round trip. Others keep their compressed bytes.

@@ -1,4 +1,4 @@
-//! Comparing the end of the log there with this log, before the way back continues.
+//! Comparing the end of the remote log with the local one, before the way back continues.
 //!
 //! A leader that knows how far the logs are equal compares the rest. A new one looks back until it has seen two batches
 //! of the link's producer, or has reached the offset at which the topic opened. The earlier of the two was at its offset
@@ -16,9 +16,9 @@ const LOOK_BACK_AFTER_LOSS: i64 = 1024;
 /// Factor by which each step back is longer than the one before.
 const LOOK_BACK_GROWTH: i64 = 8;
 
-/// This log at the offset that a [`Survey`] has asked for.
+/// The local log at the offset that a [`Survey`] has asked for.
 #[derive(Clone, Copy, Debug)]
-pub enum OwnLog<'a> {
+pub enum LocalLog<'a> {
     /// It begins later, at this offset.
     Deleted(Offset),
     /// Its committed records from that offset on; they cover at least one offset.
@@ -27,7 +27,7 @@ pub enum OwnLog<'a> {
     Ended,
 }
 
-/// The two logs differ, so that no further record can get its offset there.
+/// The two logs differ, so that no further record can get its offset in the remote one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Divergence {
     /// An offset at which they differ; there may be earlier ones.
@@ -38,7 +38,7 @@ pub struct Divergence {
 
 /// The result of a survey that found no difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Surveyed {
+pub struct SurveyResult {
     /// The logs are equal up to this offset, at which the copy continues.
     pub end: Offset,
     /// The stamp that follows the last batch of the link's producer, if the survey has seen one.
@@ -47,7 +47,8 @@ pub struct Surveyed {
     pub has_looked_back: bool,
 }
 
-/// See the module. The caller reads both logs at [`Survey::wanted`] and calls [`Survey::take`], until nothing is wanted.
+/// One comparison of the two logs. The caller reads both logs at [`Survey::wanted`] and calls [`Survey::take`], until
+/// nothing is wanted.
 #[derive(Debug)]
 pub struct Survey {
     writer: ProducerId,
@@ -67,8 +68,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Begins a survey of the log there, whose high watermark is `end`. `equal_to` is the offset up to which this leader
-    /// has found the logs equal.
+    /// Begins a survey of the remote log, whose high watermark is `end`. `equal_to` is the offset up to which this
+    /// leader has found the logs equal.
     pub fn new(writer: ProducerId, opened_at: Offset, equal_to: Option<Offset>, end: Offset) -> Self {
         let equal_to = equal_to.filter(|equal_to| *equal_to <= end);
         let lowest =
@@ -100,34 +101,34 @@ impl Survey {
         (self.next < self.end).then_some(self.next)
     }
 
-    /// Records that the log there begins at `log_start`, after a fetch was out of range.
+    /// Records that the remote log begins at `log_start`, after a fetch was out of range.
     pub fn begins_at(&mut self, log_start: Offset) {
         self.floor = self.floor.max(log_start.min(self.end));
         (self.start, self.next) = (self.start.max(self.floor), self.next.max(self.floor));
     }
 
-    /// Compares the logs from the wanted offset on. `fetched` are the bytes of the response, and `there` its committed
+    /// Compares the logs from the wanted offset on. `fetched` are the bytes of the response, and `remote` its committed
     /// records, which cover at least one offset.
     pub fn take(
         &mut self,
         fetched: &[u8],
-        there: &CommittedBatches,
-        here: OwnLog<'_>,
+        remote: &CommittedBatches,
+        local: LocalLog<'_>,
     ) -> Result<(), Divergence> {
         let headers = || BatchIter::new(fetched).flatten().map(|(header, _)| header);
-        let (end_here, difference) = match here {
-            OwnLog::Deleted(log_start) => (log_start, None),
-            OwnLog::Ended => (self.next, Some(self.next)),
-            OwnLog::Records { batches, is_compacted } => {
-                (batches.end(), self.difference(batches, there, headers().collect(), is_compacted))
+        let (local_end, difference) = match local {
+            LocalLog::Deleted(log_start) => (log_start, None),
+            LocalLog::Ended => (self.next, Some(self.next)),
+            LocalLog::Records { batches, is_compacted } => {
+                (batches.end(), self.difference(batches, remote, headers().collect(), is_compacted))
             }
         };
         if let Some(offset) = difference {
-            let strays = strays_in(fetched, there, self.writer).filter(|(it, _)| it.next_offset() > offset);
+            let strays = strays_in(fetched, remote, self.writer).filter(|(it, _)| it.next_offset() > offset);
             let strays = strays.map(|(it, _)| u64::from(it.count().unsigned_abs())).sum();
             return Err(Divergence { offset, strays });
         }
-        let covered = there.end().min(end_here).min(self.end);
+        let covered = remote.end().min(local_end).min(self.end);
         for header in headers().filter(|header| (self.next..covered).contains(&header.last_offset())) {
             self.start = self.start.min(header.base_offset());
             if let (true, Some(stamp), Some(last)) =
@@ -142,20 +143,20 @@ impl Survey {
     }
 
     /// The result, once nothing is wanted.
-    pub fn finish(&self) -> Surveyed {
-        Surveyed { end: self.end, next: self.stamp, has_looked_back: self.has_looked_back }
+    pub fn finish(&self) -> SurveyResult {
+        SurveyResult { end: self.end, next: self.stamp, has_looked_back: self.has_looked_back }
     }
 
     fn difference(
         &self,
-        here: &CommittedBatches,
-        there: &CommittedBatches,
+        local: &CommittedBatches,
+        remote: &CommittedBatches,
         headers: Vec<BatchHeader>,
         compacted: bool,
     ) -> Option<Offset> {
         let ignores_timestamps =
             headers.iter().any(|header| header.timestamp_type() == TimestampType::LogAppendTime);
-        let compared = compare_records(here, there, ComparisonRules { compacted, ignores_timestamps });
+        let compared = compare_records(local, remote, ComparisonRules { compacted, ignores_timestamps });
         let differing = compared.difference.map(|difference| difference.offset);
         if compared.passed_over == 0 {
             return differing;
@@ -163,7 +164,7 @@ impl Survey {
         // Compaction explains a missing record in the link's own batches, but neither a stray nor a marker too many.
         let offsets =
             |side: &CommittedBatches| side.records().map(|record| record.offset).collect::<BTreeSet<_>>();
-        let one_sided: BTreeSet<Offset> = &offsets(here) ^ &offsets(there);
+        let one_sided: BTreeSet<Offset> = &offsets(local) ^ &offsets(remote);
         let judged = compared.start.max(self.opened_at)..compared.end;
         let others = headers.iter().filter(|header| !is_of(header, self.writer) && !header.is_filler());
         let unexplained =

@@ -68,15 +68,15 @@ impl Log {
 }
 
 /// Surveys as a new leader of a topic that opened at offset 1. Also returns the lowest offset that was read.
-fn survey(here: &Log, there: &Log, is_compacted: bool) -> (Result<Surveyed, Divergence>, Offset) {
-    let mut survey = Survey::new(WRITER.id, Offset(1), None, there.end());
-    let mut lowest = there.end();
+fn survey(local: &Log, remote: &Log, is_compacted: bool) -> (Result<SurveyResult, Divergence>, Offset) {
+    let mut survey = Survey::new(WRITER.id, Offset(1), None, remote.end());
+    let mut lowest = remote.end();
     while let Some(from) = survey.wanted() {
         lowest = lowest.min(from);
-        let (fetched, committed) = there.read(from, 2);
-        let (_, own) = here.read(from, 1);
+        let (fetched, committed) = remote.read(from, 2);
+        let (_, own) = local.read(from, 1);
         let own =
-            if own.is_empty() { OwnLog::Ended } else { OwnLog::Records { batches: &own, is_compacted } };
+            if own.is_empty() { LocalLog::Ended } else { LocalLog::Records { batches: &own, is_compacted } };
         if let Err(divergence) = survey.take(&fetched, &committed, own) {
             return (Err(divergence), lowest);
         }
@@ -88,28 +88,28 @@ fn opened() -> Log {
     Log::default().client("0")
 }
 
-/// Copies `here` piece by piece. Returns the copy and the headers of the batches that were sent.
-fn copy(here: &Log, shape: Shape) -> (Log, Vec<BatchHeader>) {
-    let mut there = Log::default();
+/// Copies `local` piece by piece. Returns the copy and the headers of the batches that were sent.
+fn copy(local: &Log, batch_format: BatchFormat) -> (Log, Vec<BatchHeader>) {
+    let mut remote = Log::default();
     let mut sequencer = Sequencer::new(WRITER);
     let mut sent = Vec::new();
     while let Some(piece) =
-        shape.next(&here.read(there.end(), usize::MAX).1, sequencer.stamp(), sequencer.begins())
+        batch_format.next(&local.read(remote.end(), usize::MAX).1, sequencer.stamp(), sequencer.begins())
     {
-        there = match piece {
-            Outgoing::Gap(count) => (0..count).fold(there, |there, _| there.marker()),
+        remote = match piece {
+            Outgoing::Gap(count) => (0..count).fold(remote, |remote, _| remote.marker()),
             Outgoing::Records { batch, count } => {
                 let header = validate_batch(&batch, BatchLimits::producer(usize::MAX)).unwrap();
                 assert_eq!((header.base_offset(), header.count()), (Offset::ZERO, count));
                 assert_eq!(header.producer(), Some(sequencer.stamp()));
                 sequencer.appended(count);
                 sent.push(header);
-                there.push(&batch)
+                remote.push(&batch)
             }
         };
     }
-    assert_eq!((there.records(), there.end()), (here.records(), here.end()));
-    (there, sent)
+    assert_eq!((remote.records(), remote.end()), (local.records(), local.end()));
+    (remote, sent)
 }
 
 fn counts(sent: &[BatchHeader]) -> Vec<i32> {
@@ -118,8 +118,8 @@ fn counts(sent: &[BatchHeader]) -> Vec<i32> {
 
 #[test]
 fn small_batches_are_merged_up_to_the_next_gap() {
-    let here = Log::default().client("abc").client("d").marker().filler(3).client("ef").marker();
-    assert_eq!(counts(&copy(&here, Shape::default()).1), [1, 3, 2]);
+    let local = Log::default().client("abc").client("d").marker().filler(3).client("ef").marker();
+    assert_eq!(counts(&copy(&local, BatchFormat::default()).1), [1, 3, 2]);
 }
 
 #[test]
@@ -128,71 +128,71 @@ fn gaps_inside_a_batch_keep_their_offsets() {
     for offset in [1, 2, 5] {
         builder.append_record(&Record { offset: Offset(offset), ..Record::default() });
     }
-    assert_eq!(counts(&copy(&opened().push(&builder.build()), Shape::default()).1), [1, 2, 1]);
+    assert_eq!(counts(&copy(&opened().push(&builder.build()), BatchFormat::default()).1), [1, 2, 1]);
 }
 
 #[test]
 fn zstd_becomes_gzip_for_a_broker_without_it() {
-    let here = opened().marker().by(None, Compression::Zstd, "abc");
-    assert_eq!(copy(&here, Shape::default()).1[1].compression(), Compression::Zstd);
-    let mut old = Shape::default();
+    let local = opened().marker().by(None, Compression::Zstd, "abc");
+    assert_eq!(copy(&local, BatchFormat::default()).1[1].compression(), Compression::Zstd);
+    let mut old = BatchFormat::default();
     old.has_zstd = false;
-    assert_eq!(copy(&here, old).1[1].compression(), Compression::Gzip);
+    assert_eq!(copy(&local, old).1[1].compression(), Compression::Gzip);
 }
 
 #[test]
 fn a_batch_that_was_too_large_is_split() {
-    let mut shape = Shape::default();
-    shape.too_large(500);
-    assert_eq!(counts(&copy(&opened().client("abcde"), shape).1), [1, 2, 2, 1]);
+    let mut batch_format = BatchFormat::default();
+    batch_format.too_large(500);
+    assert_eq!(counts(&copy(&opened().client("abcde"), batch_format).1), [1, 2, 2, 1]);
 }
 
 #[test]
 fn the_time_of_the_append_is_sent_as_a_producers_time() {
     let mut batch = opened().0[0].to_vec();
     stamp_log_append_time(&mut batch, 99);
-    assert_eq!(copy(&Log::default().push(&batch), Shape::default()).1[0].attributes(), 0);
+    assert_eq!(copy(&Log::default().push(&batch), BatchFormat::default()).1[0].attributes(), 0);
 }
 
 #[test]
 fn a_new_leader_continues_the_sequence_and_reads_little() {
-    let here = opened().client("abcdefg").marker().marker().client("h");
-    let there = opened().link(0, "a").link(1, "bc").link(3, "de").link(5, "fg");
-    let found = |end| Ok(Surveyed { end: Offset(end), next: Some(stamp(0, 7)), has_looked_back: true });
-    assert_eq!(survey(&here, &there, false), (found(8), Offset(5)));
-    assert_eq!(survey(&here, &there.marker().marker(), false).0, found(10));
+    let local = opened().client("abcdefg").marker().marker().client("h");
+    let remote = opened().link(0, "a").link(1, "bc").link(3, "de").link(5, "fg");
+    let found = |end| Ok(SurveyResult { end: Offset(end), next: Some(stamp(0, 7)), has_looked_back: true });
+    assert_eq!(survey(&local, &remote, false), (found(8), Offset(5)));
+    assert_eq!(survey(&local, &remote.marker().marker(), false).0, found(10));
 }
 
 #[test]
 fn nothing_is_read_of_a_topic_that_has_just_opened() {
-    let nothing = Surveyed { end: Offset(1), next: None, has_looked_back: true };
+    let nothing = SurveyResult { end: Offset(1), next: None, has_looked_back: true };
     assert_eq!(survey(&opened().client("a"), &opened(), false), (Ok(nothing), Offset(1)));
 }
 
 #[test]
 fn a_stray_is_found_before_and_after_the_last_batch() {
-    let here = opened().client("abbb");
+    let local = opened().client("abbb");
     let begun = opened().link(0, "a");
     let stray = |offset| Err(Divergence { offset: Offset(offset), strays: 1 });
-    assert_eq!(survey(&here, &begun.clone().client("x"), false).0, stray(2));
-    assert_eq!(survey(&here, &begun.client("x").link(1, "b"), false).0, stray(2));
+    assert_eq!(survey(&local, &begun.clone().client("x"), false).0, stray(2));
+    assert_eq!(survey(&local, &begun.client("x").link(1, "b"), false).0, stray(2));
     assert_eq!(survey(&opened(), &opened().client("x"), false).0, stray(1));
 }
 
 #[test]
 fn the_copy_continues_after_a_stray_that_was_added_at_its_offset() {
-    let here = opened().client("axb");
-    let there = opened().link(0, "a").client("x");
-    assert_eq!(survey(&here, &there, false).0.unwrap().next, Some(stamp(0, 1)));
+    let local = opened().client("axb");
+    let remote = opened().link(0, "a").client("x");
+    assert_eq!(survey(&local, &remote, false).0.unwrap().next, Some(stamp(0, 1)));
 }
 
 #[test]
 fn compaction_excuses_missing_records_but_no_stray_and_no_marker_too_many() {
-    let here = opened().filler(2).client("c");
-    assert!(survey(&here, &opened().link(0, "a").link(1, "bc"), true).0.is_ok());
-    let stray = survey(&here, &opened().link(0, "a").client("x"), true).0;
+    let local = opened().filler(2).client("c");
+    assert!(survey(&local, &opened().link(0, "a").link(1, "bc"), true).0.is_ok());
+    let stray = survey(&local, &opened().link(0, "a").client("x"), true).0;
     assert_eq!(stray, Err(Divergence { offset: Offset(2), strays: 1 }));
-    let marker = survey(&here, &opened().link(0, "ab").marker(), true).0;
+    let marker = survey(&local, &opened().link(0, "ab").marker(), true).0;
     assert_eq!(marker, Err(Divergence { offset: Offset(3), strays: 0 }));
 }
 
@@ -213,7 +213,7 @@ fn a_leader_looks_back_again_after_a_loss_there() {
 #[test]
 fn a_new_epoch_begins_only_when_no_earlier_batch_can_arrive() {
     let mut sequencer = Sequencer::new(WRITER);
-    let found = |end, next| Surveyed { end: Offset(end), next, has_looked_back: true };
+    let found = |end, next| SurveyResult { end: Offset(end), next, has_looked_back: true };
     sequencer.refused(SequenceRefusal::OutOfOrder, Offset(5), 0);
     sequencer.interrupted();
     sequencer.refused(SequenceRefusal::OutOfOrder, Offset(5), FIRST_BATCH_PATIENCE_MS);

@@ -1,4 +1,4 @@
-//! Topics that were created here during a move. They get a way back too, because applications that return to the
+//! Topics that were created locally during a move. They get a way back too, because applications that return to the
 //! other cluster need them.
 
 use crate::link::catalog::{is_on_every_cluster, selects};
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use strandline_metadata::links::{Link, LinkKind, LinkState};
 use strandline_metadata::{Image, Topic, TopicConfigs};
 
-/// The settings that such a topic gets there. Every version of Kafka has them, and they decide which records it accepts
-/// and keeps.
+/// The settings that such a topic gets on the remote cluster. Every version of Kafka has them, and they decide which
+/// records it accepts and keeps.
 const SETTINGS: [&str; 8] = [
     "cleanup.policy",
     "compression.type",
@@ -19,16 +19,16 @@ const SETTINGS: [&str; 8] = [
     "retention.ms",
 ];
 
-/// Returns the topics that should join the link now: those of [`only_here`], while a topic is open and copied back.
-pub fn created_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
+/// Returns the topics that should join the link now: those of [`local_only`], while a topic is open and copied back.
+pub fn created_locally<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
     let mut running = image.links.topics_of(&link.name).filter(|(_, topic)| !topic.is_stopped());
     let is_due = running.any(|(id, topic)| topic.state == LinkState::Open && image.links.pushes(id));
-    only_here(image, link).filter(move |_| is_due)
+    local_only(image, link).filter(move |_| is_due)
 }
 
 /// Returns the topics that need a way back and have none: the link selects them, and they were created after it. There
 /// are none until a topic has opened with a way back. Of several links that select a topic, the first one gets it.
-pub fn only_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
+pub fn local_only<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
     let has_opened = link.way_back
         && image.links.topics_of(&link.name).any(|(_, topic)| topic.way_back && !topic.opened_at.is_empty());
     let is_wanted = move |topic: &&Arc<Topic>| {
@@ -42,8 +42,8 @@ pub fn only_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &
     image.topics.values().filter(is_wanted)
 }
 
-/// Returns the settings with which a topic is created there. `defaults` are those that it follows here.
-pub fn settings_there<'a>(topic: &'a Topic, defaults: &'a TopicConfigs) -> Vec<(&'a str, &'a str)> {
+/// Returns the settings with which a topic is created remotely. `defaults` are those that it follows locally.
+pub fn remote_settings<'a>(topic: &'a Topic, defaults: &'a TopicConfigs) -> Vec<(&'a str, &'a str)> {
     let value = |key: &str| topic.configs.get(key).or_else(|| defaults.get(key));
     SETTINGS.into_iter().filter_map(|key| Some((key, &**value(key)?))).collect()
 }

@@ -151,7 +151,7 @@ pub struct Effects {
     /// The high watermark advanced to this offset: wake waiting produce requests and consumers, and tell
     /// followers.
     pub high_watermark: Option<Offset>,
-    /// A command to propose to Raft; pass the response to [`Leader::alter_answer`].
+    /// A command to propose to Raft; pass the response to [`Leader::handle_alter_response`].
     pub alter: Option<Command>,
     /// Stop at once: waiting produce requests end with an unknown outcome.
     pub deposed: Option<DeposeReason>,
@@ -383,9 +383,13 @@ impl Leader {
         effects
     }
 
-    /// Handles Raft's answer to one of this leader's AlterPartition proposals, in any order. A rejection ends
+    /// Handles Raft's response to one of this leader's AlterPartition proposals, in any order. A rejection ends
     /// nothing: another copy may still be applied.
-    pub fn alter_answer(&mut self, response: Result<&Partition, &Rejection>, now_ms: u64) -> Effects {
+    pub fn handle_alter_response(
+        &mut self,
+        response: Result<&Partition, &Rejection>,
+        now_ms: u64,
+    ) -> Effects {
         if self.deposed.is_some() {
             return Effects::default();
         }

@@ -4,7 +4,7 @@ use super::{alter_notes, check_seen, groups, schemas, set_note};
 use crate::command::Response;
 use crate::image::{Delta, Image};
 use crate::links::{Link, LinkChange, LinkNote, LinkRole, LinkState, LinkTopicChange, Links};
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::machine::{access, quotas, share};
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub(in crate::machine) fn follow(
     change: &LinkChange,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let turned = image.links.topics_of(link).filter(|(_, topic)| topic.state != LinkState::Copying);
     check_seen(turned.map(|(_, topic)| topic.changed).fold(image.links.find(link)?.changed, u64::max), seen)?;
     match change {

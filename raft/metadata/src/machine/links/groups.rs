@@ -4,7 +4,7 @@ use super::{check_count, check_seen};
 use crate::command::{Rejection, Response};
 use crate::image::{CommitOrigin, CommittedOffset, Delta, Image};
 use crate::links::LinkRejection;
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::machine::{MAX_GROUPS, check_group_id, offsets, share};
 use std::sync::Arc;
 use strandline_record::TopicPartition;
@@ -12,23 +12,23 @@ use strandline_record::TopicPartition;
 pub(in crate::machine) fn set_groups(
     image: &mut Image,
     link: &Arc<str>,
-    (here, there): (&[Arc<str>], &[Arc<str>]),
+    (local, remote): (&[Arc<str>], &[Arc<str>]),
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     image.links.find(link)?;
-    check_count(here.len() + there.len())?;
-    here.iter().try_for_each(|group| check_group_id(group)).map_err(Rejection::InvalidName)?;
-    if there.iter().any(|group| image.is_group_in_use(group)) {
+    check_count(local.len() + remote.len())?;
+    local.iter().try_for_each(|group| check_group_id(group)).map_err(Rejection::InvalidName)?;
+    if remote.iter().any(|group| image.is_group_in_use(group)) {
         return Err(Rejection::GroupNotEmpty);
     }
-    let new = here.iter().filter(|group| !image.links.runs_here(link, group)).count();
+    let new = local.iter().filter(|group| !image.links.runs_here(link, group)).count();
     if new > 0 && image.links.groups.size() + new > MAX_GROUPS {
         return Err(Rejection::TooManyGroups(format!(
             "at most {MAX_GROUPS} groups can move to this cluster"
         )));
     }
-    there.iter().for_each(|group| remove(image, (link.clone(), group.clone()), delta));
-    for group in here {
+    remote.iter().for_each(|group| remove(image, (link.clone(), group.clone()), delta));
+    for group in local {
         let key = (link.clone(), image.intern_group_id(group));
         image.links.groups.insert_mut(key.clone(), image.index);
         delta.links.groups.insert(key);
@@ -43,7 +43,7 @@ pub(in crate::machine) fn copy_offsets(
     copied: &[(TopicPartition, CommittedOffset)],
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     image.links.find(link)?;
     check_group_id(group).map_err(Rejection::InvalidName)?;
     if image.links.runs_here(link, group) || image.is_group_in_use(group) {
@@ -68,17 +68,17 @@ pub(super) fn copy_progress(
     (link, group): (&Arc<str>, &Arc<str>),
     copied: &share::Positions,
     seen: u64,
-    now_ms: i64,
+    wall_ms: i64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let changed = |tp| image.share_progress(group, tp).map_or(0, |progress| progress.changed);
     let shared = select_shared(image, link, copied, seen, changed)?;
     let mut topics = shared.iter().filter_map(|(tp, _)| image.topics.get(&tp.topic));
-    if image.share_group(group).is_some_and(|here| topics.any(|topic| here.subscribes_to(&topic.name))) {
+    if image.share_group(group).is_some_and(|local| topics.any(|topic| local.subscribes_to(&topic.name))) {
         return Err(LinkRejection::GroupRunsHere(group.clone()).into());
     }
     if !shared.is_empty() {
-        share::set_positions(image, group, &shared, now_ms, true, delta)?;
+        share::set_positions(image, group, &shared, wall_ms, true, delta)?;
         share::remove_if_unused(image, group, delta);
     }
     Ok(Response::Done)

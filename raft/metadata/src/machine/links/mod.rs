@@ -14,13 +14,13 @@ pub(super) use rewinds::{end_rewind, rewind};
 pub(super) use schemas::check_own_registry;
 pub(super) use topics::{check_pulls, check_same_copy, create_topic, refuse_copy, remove_topic, set_topics};
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::links::{Link, LinkNote, LinkRejection, LinkRole, MAX_LINK_CHANGES, MAX_LINKS, MAX_NOTES};
 use std::sync::Arc;
 
-pub(super) fn put(image: &mut Image, link: &Link, seen: u64, delta: &mut Delta) -> Applied {
+pub(super) fn put(image: &mut Image, link: &Link, seen: u64, delta: &mut Delta) -> CommandResult {
     link.check()?;
     if let Some(before) = image.links.get(&link.name) {
         check_seen(before.changed, seen)?;
@@ -42,7 +42,7 @@ pub(super) fn put(image: &mut Image, link: &Link, seen: u64, delta: &mut Delta) 
     Ok(Response::Done)
 }
 
-pub(super) fn delete(image: &mut Image, name: &Arc<str>, seen: u64, delta: &mut Delta) -> Applied {
+pub(super) fn delete(image: &mut Image, name: &Arc<str>, seen: u64, delta: &mut Delta) -> CommandResult {
     check_seen(image.links.find(name)?.changed, seen)?;
     let topics = image.links.topics_of(name).count() as u64;
     if topics > 0 {
@@ -65,7 +65,7 @@ pub(super) fn alter_notes(
     link: &Arc<str>,
     (add, remove): (&[LinkNote], &[LinkNote]),
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     image.links.find(link)?;
     check_count(add.len() + remove.len())?;
     add.iter().try_for_each(LinkNote::check)?;

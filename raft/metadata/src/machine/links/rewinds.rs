@@ -4,7 +4,7 @@ use super::topics;
 use crate::command::{Rejection, Response};
 use crate::image::{CommittedOffset, Delta, Image};
 use crate::links::Rewind;
-use crate::machine::store::{Applied, find_partition, put_partition, stale};
+use crate::machine::store::{CommandResult, find_partition, put_partition, stale};
 use crate::machine::{election, offsets, share, transactions};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 
@@ -14,7 +14,7 @@ pub(in crate::machine) fn rewind(
     leader_epoch: LeaderEpoch,
     offset: Offset,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut partition = find_partition(image, tp)?;
     // A topic that has opened before its log was copied up to a rewind again ends below it.
     if image.links.rewind(tp).is_none_or(|pending| offset >= pending.offset) {
@@ -55,7 +55,7 @@ pub(in crate::machine) fn end_rewind(
     tp: TopicPartition,
     leader_epoch: LeaderEpoch,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if image.links.rewind(tp).is_some_and(|rewind| rewind.leader_epoch == leader_epoch) {
         image.links.rewinds.remove_mut(&tp);
         delta.links.rewinds.insert(tp);

@@ -5,7 +5,7 @@ use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::links::{LinkKind, LinkNote, LinkRole, LinkState, SKIPPED_SCHEMA_IDS, SchemaStep};
 use crate::machine::registry::Draft;
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::registry::{
     ContextState, GLOBAL_CONTEXT, MAX_NUMBER, Refusal, SchemaKey, Subject, SubjectState, Version,
 };
@@ -19,7 +19,7 @@ pub(super) fn copy(
     seen: u64,
     max_bytes: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check_count(steps.len())?;
     let mut draft = Draft::of(image);
     let mut notes = Vec::new();

@@ -7,7 +7,7 @@ use crate::links::{
     LinkKind, LinkNote, LinkRejection, LinkState, LinkTopicChange, LinkedTopic, MAX_MARK_BYTES, MAX_SKIPPED,
     TopicMark,
 };
-use crate::machine::store::{Applied, existing_partition, find_partition, put_partition, stale};
+use crate::machine::store::{CommandResult, existing_partition, find_partition, put_partition, stale};
 use crate::machine::{MAX_TOPIC_PARTITIONS, transactions};
 use crate::version::{LINK_DELETIONS_SINCE, LINK_ROLES_SINCE};
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ pub(in crate::machine) fn set_topics(
     changes: &[LinkTopicChange],
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let kind = image.links.find(link)?.kind;
     check_count(changes.len())?;
     if changes.iter().map(|change| change.topic).collect::<BTreeSet<_>>().len() < changes.len() {
@@ -131,8 +131,8 @@ pub(in crate::machine) fn create_topic(
     linked: &LinkedTopic,
     seen: u64,
     delta: &mut Delta,
-    create: impl FnOnce(&mut Image, &mut Delta) -> Applied,
-) -> Applied {
+    create: impl FnOnce(&mut Image, &mut Delta) -> CommandResult,
+) -> CommandResult {
     if image.topics.contains_key(&id) {
         return create(image, delta);
     }

@@ -7,7 +7,7 @@ mod progress;
 pub(super) use progress::{Positions, add_partitions, cut, remove_partition, reset, save, set_positions};
 
 use super::groups::{self, MAX_GROUP_BYTES, MAX_GROUPS};
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::configs::TopicSettings;
 use crate::group_bytes::share_cost;
@@ -25,7 +25,7 @@ pub(super) fn alter_configs(
     set: &GroupConfigs,
     unset: &BTreeSet<Arc<str>>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
     let before = image.group_configs.get(id).cloned().unwrap_or_default();
     let next = altered_group_configs(&before, set, unset)?;
@@ -53,7 +53,7 @@ pub(super) fn alter_group(
     expected: Option<u64>,
     change: &ShareGroupChange,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
     image.check_not_consumer_group(id)?;
     let before = image.share_group(id).cloned();
@@ -104,7 +104,7 @@ fn check_room(image: &Image, more: u64) -> Result<(), Rejection> {
 }
 
 /// Deletes a share group without members, and its progress.
-pub(super) fn delete(image: &mut Image, id: &Arc<str>, delta: &mut Delta) -> Applied {
+pub(super) fn delete(image: &mut Image, id: &Arc<str>, delta: &mut Delta) -> CommandResult {
     if image.is_group_in_use(id) {
         return Err(Rejection::GroupNotEmpty);
     }

@@ -3,7 +3,7 @@
 use super::{alter_group, check_room};
 use crate::command::{Rejection, Response, tp};
 use crate::image::{Delta, Image};
-use crate::machine::store::{Applied, existing_partition};
+use crate::machine::store::{CommandResult, existing_partition};
 use crate::share::{ShareCopy, ShareGroupChange, SharePosition, ShareProgress, ShareSave};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,13 +16,13 @@ pub(in crate::machine) type Positions = [(TopicPartition, Option<ShareCopy>)];
 pub(in crate::machine) fn save(
     image: &mut Image,
     saves: &[ShareSave],
-    now_ms: i64,
+    wall_ms: i64,
     delta: &mut Delta,
-) -> Applied {
-    Ok(Response::SharesSaved(saves.iter().map(|save| save_one(image, save, now_ms, delta)).collect()))
+) -> CommandResult {
+    Ok(Response::SharesSaved(saves.iter().map(|save| save_one(image, save, wall_ms, delta)).collect()))
 }
 
-fn save_one(image: &mut Image, save: &ShareSave, now_ms: i64, delta: &mut Delta) -> bool {
+fn save_one(image: &mut Image, save: &ShareSave, wall_ms: i64, delta: &mut Delta) -> bool {
     let is_leader = image.partition(save.partition).is_some_and(|p| p.leader_epoch == save.leader_epoch);
     if !is_leader || !image.share_groups.contains_key(&save.group) {
         return false;
@@ -32,7 +32,7 @@ fn save_one(image: &mut Image, save: &ShareSave, now_ms: i64, delta: &mut Delta)
         // A repeated creation looks like one that a reset has overtaken, so it does not count.
         return before.is_some_and(|done| save.expected == Some((done.reset, done.revision.wrapping_sub(1))));
     }
-    let next = ShareProgress::saved(before, save, image.index, now_ms);
+    let next = ShareProgress::saved(before, save, image.index, wall_ms);
     put(image, &save.group, save.partition, Some(next), delta);
     true
 }
@@ -42,9 +42,9 @@ pub(in crate::machine) fn reset(
     id: &Arc<str>,
     changes: &[(TopicPartition, Option<SharePosition>)],
     seen: u64,
-    now_ms: i64,
+    wall_ms: i64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     image.check_not_consumer_group(id)?;
     if image.is_group_in_use(id) {
         return Err(Rejection::GroupNotEmpty);
@@ -59,7 +59,7 @@ pub(in crate::machine) fn reset(
         return Err(Rejection::Outdated { seen, changed });
     }
     let changes: Vec<_> = changes.iter().map(|(tp, new)| (*tp, new.clone().map(ShareCopy::from))).collect();
-    set_positions(image, id, &changes, now_ms, false, delta)
+    set_positions(image, id, &changes, wall_ms, false, delta)
 }
 
 /// Sets all positions or none, and creates the group if it is missing.
@@ -67,10 +67,10 @@ pub(in crate::machine) fn set_positions(
     image: &mut Image,
     id: &Arc<str>,
     changes: &Positions,
-    now_ms: i64,
+    wall_ms: i64,
     is_copied: bool,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let mut next = BTreeMap::new();
     for (tp, new) in changes {
         existing_partition(image, *tp)?;
@@ -78,8 +78,8 @@ pub(in crate::machine) fn set_positions(
             return Err(Rejection::Invalid(format!("progress in partition {}: {fault}", tp.partition)));
         }
         let progress = new.as_ref().map(|new| {
-            let mut progress = ShareProgress::new(&new.position, image.index, now_ms);
-            (progress.began_at_ms, progress.is_copied) = (new.began_at_ms.unwrap_or(now_ms), is_copied);
+            let mut progress = ShareProgress::new(&new.position, image.index, wall_ms);
+            (progress.began_at_ms, progress.is_copied) = (new.began_at_ms.unwrap_or(wall_ms), is_copied);
             progress
         });
         next.insert(*tp, progress);
@@ -87,7 +87,7 @@ pub(in crate::machine) fn set_positions(
     let freed = next.keys().filter_map(|tp| image.share_progress(id, *tp)).map(ShareProgress::cost).sum();
     check_room(image, next.values().flatten().map(ShareProgress::cost).sum::<u64>().saturating_sub(freed))?;
     if image.share_group(id).is_none() {
-        let change = ShareGroupChange { changed_at_ms: now_ms, ..ShareGroupChange::default() };
+        let change = ShareGroupChange { changed_at_ms: wall_ms, ..ShareGroupChange::default() };
         alter_group(image, id, None, &change, delta)?;
     }
     next.into_iter().for_each(|(tp, progress)| put(image, id, tp, progress, delta));

@@ -3,7 +3,7 @@
 use super::{Sender, check_not_late, new_identity, pending, put, reply};
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::transactions::{
     ClosingTransaction, EndReason, EndedTransaction, MAX_PRODUCER_EPOCH, OpenTransaction, ProducerIdentity,
     TransactionFlow, TransactionRejection, TransactionalProducer, WrittenMarker,
@@ -22,7 +22,7 @@ pub(in crate::machine) fn end(
     outcome: TransactionOutcome,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let Sender { id, identity, flow } = sender;
     let producer = image.transactions.get(id).ok_or(TransactionRejection::UnknownProducer)?;
     let own_last = producer.last.filter(|last| last.identity == identity);
@@ -76,7 +76,7 @@ pub(in crate::machine) fn abort(
     (producer_id, number): (ProducerId, TransactionNumber),
     reason: EndReason,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     if !matches!(reason, EndReason::Timeout | EndReason::Operator | EndReason::Election) {
         return Err(Rejection::Invalid(format!("'{}' is not a reason for this abort", reason.name())));
     }
@@ -139,7 +139,7 @@ pub(in crate::machine) fn confirm_markers(
     image: &mut Image,
     markers: &[WrittenMarker],
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     for &WrittenMarker { tp, identity, number } in markers {
         // A late copy must not confirm the marker of an older client's next transaction, which has the same identity.
         if image.transactions.closing_entry(tp, identity).is_some_and(|closing| closing.number.0 == number) {

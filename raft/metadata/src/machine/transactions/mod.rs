@@ -1,4 +1,4 @@
-//! The commands about transactions. [`Command`](crate::Command) documents their preconditions and answers.
+//! The commands about transactions. [`Command`](crate::Command) documents their preconditions and responses.
 //!
 //! Each command checks everything first and then changes the image, at a cost in proportion to the partitions and
 //! offsets of its own transaction.
@@ -10,7 +10,7 @@
 //! | `BeginProducer` with an identity | a repetition fences its own sender (KAFKA-13412) | the previous identity gets the present one, and nothing changes |
 //! | `BeginProducer` without one | a late proposal fences the producer that has begun since | refused if a producer has begun after the proposer's image |
 //! | any of the implicit flow | it joins or ends the next transaction | that one has another epoch; a repeated end gets the first response |
-//! | explicit `AddToTransaction`, `EndTransaction` | it ends the next transaction with half of its records (KAFKA-17754) | the rule of `node/src/front/kafka/late.rs` |
+//! | explicit `AddToTransaction`, `EndTransaction` | it ends the next transaction with half of its records (KAFKA-17754) | the rule of `node/src/front/kafka/late_requests.rs` |
 //! | explicit `AddTransactionOffsets` | it opens a transaction, or joins the next | refused if none is open, or if the proposer's image lacks the last end |
 //! | `AddTransactionOffsets` | it replaces a newer offset | ordered as plain commits are |
 //! | `AbortTransaction`, `MarkersWritten` | it concerns a later transaction | they name the number |
@@ -24,7 +24,7 @@ pub(super) use ending::{abort, abort_after_election, abort_in_topics, confirm_ma
 pub(super) use pending::{add_offsets, lower_pending, supersede_pending};
 pub(super) use removal::{expire, remove_topic};
 
-use super::store::Applied;
+use super::store::CommandResult;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::transactions::{
@@ -50,7 +50,7 @@ pub(super) fn begin(
     current: Option<ProducerIdentity>,
     seen: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     check_transactional_id(id).map_err(Rejection::InvalidName)?;
     if timeout_ms == 0 {
         return Err(Rejection::Invalid("the timeout of a transaction must be above 0".to_owned()));
@@ -82,7 +82,7 @@ fn create(
     timeout_ms: u32,
     current: Option<ProducerIdentity>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     removal::check_room(image, id, Transactions::id_bytes(id))?;
     let identity = new_identity(image)?;
     let producer = TransactionalProducer {
@@ -106,9 +106,9 @@ pub(super) fn add_partitions(
     sender: Sender<'_>,
     partitions: &[TopicPartition],
     seen: u64,
-    now_ms: i64,
+    wall_ms: i64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let Sender { id, identity, flow } = sender;
     let producer = image.transactions.held_by(id, identity)?;
     check_not_late(producer, flow, seen)?;
@@ -122,7 +122,7 @@ pub(super) fn add_partitions(
     removal::check_room(image, id, Transactions::partition_bytes(new.len()))?;
 
     let mut producer = producer.clone();
-    let open = opened(&mut producer, flow, now_ms);
+    let open = opened(&mut producer, flow, wall_ms);
     new.into_iter().for_each(|tp| open.partitions.insert_mut(tp));
     if flow == TransactionFlow::Explicit {
         producer.changed = image.index;
@@ -137,7 +137,7 @@ pub(super) fn store_ages(
     image: &mut Image,
     ages: &[(ProducerId, TransactionNumber, u64)],
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     for &(producer_id, number, age_ms) in ages {
         if let Some((id, producer)) = image.transactions.by_producer(producer_id)
             && producer.open.as_ref().is_some_and(|open| open.number == number)
@@ -166,12 +166,12 @@ fn check_not_late(
 }
 
 /// The open transaction, which begins now if there is none.
-fn opened(producer: &mut TransactionalProducer, flow: TransactionFlow, now_ms: i64) -> &mut OpenTransaction {
+fn opened(producer: &mut TransactionalProducer, flow: TransactionFlow, wall_ms: i64) -> &mut OpenTransaction {
     let number = producer.next_number();
     producer.open.get_or_insert_with(|| OpenTransaction {
         number,
         flow,
-        started_at_ms: now_ms,
+        started_at_ms: wall_ms,
         partitions: Default::default(),
         offsets: Default::default(),
     })
@@ -188,6 +188,6 @@ fn put(image: &mut Image, id: &Arc<str>, producer: TransactionalProducer, delta:
     delta.transactions.ids.insert(id.clone());
 }
 
-fn reply(image: &Image, identity: ProducerIdentity, ended: Option<EndedTransaction>) -> Applied {
+fn reply(image: &Image, identity: ProducerIdentity, ended: Option<EndedTransaction>) -> CommandResult {
     Ok(Response::Transaction(TransactionReply { identity, index: image.index, ended }))
 }

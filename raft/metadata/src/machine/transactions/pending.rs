@@ -14,7 +14,7 @@ use super::{Sender, opened, put, removal, reply};
 use crate::command::{CommitMember, ProposalOrder, Rejection};
 use crate::image::{CommitOrigin, CommittedOffset, Delta, Image};
 use crate::machine::order::{is_newer, origin};
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::machine::{groups, offsets};
 use crate::transactions::{
     OpenTransaction, PendingOffset, TransactionFlow, TransactionRejection, Transactions,
@@ -27,10 +27,10 @@ pub(in crate::machine) fn add_offsets(
     sender: Sender<'_>,
     (group, member): (&Arc<str>, Option<&CommitMember>),
     offsets: &[(TopicPartition, CommittedOffset)],
-    now_ms: i64,
+    wall_ms: i64,
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let Sender { id, identity, flow } = sender;
     let producer = image.transactions.held_by(id, identity)?;
     if flow == TransactionFlow::Explicit {
@@ -60,7 +60,7 @@ pub(in crate::machine) fn add_offsets(
 
     let id = &image.transactions.intern(id);
     let mut producer = producer.clone();
-    let open = opened(&mut producer, flow, now_ms);
+    let open = opened(&mut producer, flow, wall_ms);
     let origin = CommitOrigin { index: image.index, ..origin(image, order) };
     for (tp, offset) in offsets {
         if !image.partitions.contains_key(tp) || replaced.contains(tp) {

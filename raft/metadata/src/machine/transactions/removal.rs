@@ -11,7 +11,7 @@
 use super::put;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
-use crate::machine::store::Applied;
+use crate::machine::store::CommandResult;
 use crate::transactions::{IdleId, TransactionRejection, Transactions};
 use crate::version::TRANSACTION_LIMITS_SINCE;
 use std::cmp::Reverse;
@@ -32,7 +32,7 @@ pub(in crate::machine) fn expire(
     elapsed_ms: u64,
     expiration_ms: u64,
     delta: &mut Delta,
-) -> Applied {
+) -> CommandResult {
     let until = image.transaction_clock.count(clock_ms, elapsed_ms, image.index, expiration_ms)?;
     let old = image.transactions.idle().take_while(|idle| Some(idle.used) <= until).take(MAX_EXPIRED);
     for id in old.map(|idle| idle.id.clone()).collect::<Vec<_>>() {

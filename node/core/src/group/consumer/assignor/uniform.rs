@@ -28,7 +28,7 @@ pub fn assign(input: &AssignmentInput) -> BTreeMap<Arc<str>, Partitions> {
 }
 
 /// Partition numbers by topic (its index in `topics`).
-type Owned = BTreeMap<usize, BTreeSet<i32>>;
+type OwnedPartitions = BTreeMap<usize, BTreeSet<i32>>;
 
 struct Balancer<'a> {
     input: &'a AssignmentInput,
@@ -38,7 +38,7 @@ struct Balancer<'a> {
     /// Unassigned partitions of each topic.
     free: Vec<BTreeSet<i32>>,
     /// Partitions of each member.
-    owned: Vec<Owned>,
+    owned: Vec<OwnedPartitions>,
     load: Vec<usize>,
     previous: Vec<&'a Partitions>,
 }
@@ -53,7 +53,7 @@ impl<'a> Balancer<'a> {
             topics.iter().enumerate().map(|(n, (id, _))| (*id, n)).collect();
         let mut subscribers = vec![Vec::new(); topics.len()];
         let mut free: Vec<BTreeSet<i32>> = topics.iter().map(|(_, count)| (0..*count).collect()).collect();
-        let mut owned = vec![Owned::new(); input.members.len()];
+        let mut owned = vec![OwnedPartitions::new(); input.members.len()];
         for (member, assignee) in input.members.values().enumerate() {
             for topic in assignee.subscribed.iter().filter_map(|id| place.get(id)) {
                 subscribers[*topic].push(member);
@@ -172,7 +172,7 @@ impl<'a> Balancer<'a> {
         self.owned[taker].entry(topic).or_default().insert(partition);
     }
 
-    fn partitions(&self, owned: &Owned) -> Partitions {
+    fn partitions(&self, owned: &OwnedPartitions) -> Partitions {
         let all = owned.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |p| (*topic, *p)));
         all.map(|(topic, partition)| TopicPartition {
             topic: self.topics[topic].0,

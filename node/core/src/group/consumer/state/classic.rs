@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use strandline_metadata::consumer_group::CLASSIC;
 use strandline_metadata::{ConsumerGroupChange, Group, Partitions};
 
-/// Reply id for requests whose answer nobody waits for.
+/// Reply id for requests whose response is discarded.
 const NO_REPLY: ReplyId = ReplyId(0);
 
 /// The parts of JoinGroup that matter here.
@@ -45,7 +45,7 @@ pub fn migration(
     name: &Arc<str>,
     classic: &Group,
     mut members: BTreeMap<Arc<str>, ClassicMember>,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Option<Command> {
     let epoch = GroupEpoch(classic.generation.0);
     let mut member = |id: &Arc<str>| {
@@ -76,7 +76,7 @@ pub fn migration(
         target_epoch: epoch,
         topics_hash: 0,
         members: all?,
-        changed_at_ms: now_ms,
+        changed_at_ms: wall_ms,
     };
     ConsumerGroup::empty().changed(0, &change).check().ok()?;
     let empty = Group {
@@ -84,7 +84,7 @@ pub fn migration(
         protocol: "".into(),
         leader: None,
         members: BTreeMap::new(),
-        changed_at_ms: now_ms,
+        changed_at_ms: wall_ms,
         assigned: true,
         ..classic.clone()
     };
@@ -95,7 +95,7 @@ pub fn migration(
 }
 
 impl ConsumerGroupState {
-    /// Handles JoinGroup, which is answered like a heartbeat; [`Self::classic_sync`] returns the member's
+    /// Handles JoinGroup, which is processed like a heartbeat; [`Self::classic_sync`] returns the member's
     /// partitions.
     pub fn classic_join(
         &mut self,
@@ -103,7 +103,7 @@ impl ConsumerGroupState {
         reply: ReplyId,
         image: &Image,
         now: Now,
-    ) -> Vec<Effect<HeartbeatAnswer>> {
+    ) -> Vec<Effect<HeartbeatResponse>> {
         let holder = join.instance_id.as_deref().and_then(|instance| self.member_of_instance(instance));
         let other = holder.filter(|(id, _)| *id != join.member_id);
         if other.is_some() && !join.is_new {
@@ -186,7 +186,7 @@ impl ConsumerGroupState {
         instance: Option<&str>,
         image: &Image,
         now: Now,
-    ) -> Result<Vec<Effect<HeartbeatAnswer>>, GroupError> {
+    ) -> Result<Vec<Effect<HeartbeatResponse>>, GroupError> {
         let member_id = match instance.filter(|_| member_id.is_empty()) {
             Some(instance) => self.member_of_instance(instance).ok_or(GroupError::UnknownMemberId)?.0,
             None => member_id.clone(),

@@ -39,7 +39,7 @@ pub struct ConsumerGroupState {
     proposed: Option<PendingProposal>,
     /// Whether topics may have changed since the target was computed.
     needs_topic_check: bool,
-    outbox: Outbox<HeartbeatAnswer>,
+    outbox: Outbox<HeartbeatResponse>,
     /// Time of the next deadline, or earlier.
     deadline: Option<u64>,
 }
@@ -58,7 +58,7 @@ struct Session {
     rejoin_by: Option<u64>,
 }
 
-/// A request whose answer depends on a proposal.
+/// A request whose response depends on a proposal.
 struct WaitingHeartbeat {
     reply: ReplyId,
     request: HeartbeatRequest,
@@ -72,7 +72,7 @@ struct PendingProposal {
     command: Command,
     id: ProposalId,
     retry_at: u64,
-    /// Requests that are answered when the proposal is agreed.
+    /// Requests that get their responses when the proposal is agreed.
     waiting: Vec<WaitingHeartbeat>,
 }
 
@@ -131,7 +131,7 @@ impl ConsumerGroupState {
 
     /// This broker is no longer the coordinator: refuses all waiting requests, so that the clients look for
     /// the new one.
-    pub fn unload(mut self) -> Vec<Effect<HeartbeatAnswer>> {
+    pub fn unload(mut self) -> Vec<Effect<HeartbeatResponse>> {
         self.refuse_all(&GroupError::NotCoordinator);
         self.outbox.take()
     }
@@ -144,7 +144,7 @@ impl ConsumerGroupState {
         reply: ReplyId,
         image: &Image,
         now: Now,
-    ) -> Vec<Effect<HeartbeatAnswer>> {
+    ) -> Vec<Effect<HeartbeatResponse>> {
         self.read_settings(image);
         if let Err(error) = self.try_heartbeat(request, reply, image, now) {
             self.outbox.refuse(reply, error);
@@ -163,7 +163,7 @@ impl ConsumerGroupState {
         let seen = self.member(&request.member_id).cloned();
         let waiting = WaitingHeartbeat { reply, request, seen };
         if self.is_unchanged(&waiting.request) {
-            self.answer(waiting, now);
+            self.respond(waiting, now);
             return Ok(());
         }
         let request = &waiting.request;
@@ -198,7 +198,7 @@ impl ConsumerGroupState {
         group: Option<&Arc<ConsumerGroup>>,
         image: &Image,
         now: Now,
-    ) -> Vec<Effect<HeartbeatAnswer>> {
+    ) -> Vec<Effect<HeartbeatResponse>> {
         if self.agreed.as_ref() == group {
             return Vec::new();
         }
@@ -206,7 +206,7 @@ impl ConsumerGroupState {
         if let Some(proposed) = self.proposed.take_if(ours) {
             self.set_agreed(group.cloned(), now);
             for waiting in proposed.waiting {
-                self.answer(waiting, now);
+                self.respond(waiting, now);
             }
         } else {
             // Another coordinator made a change. The partitions that members reported here belong to another
@@ -219,7 +219,7 @@ impl ConsumerGroupState {
     }
 
     /// Topics were created or deleted, or got more partitions.
-    pub fn topics_changed(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatAnswer>> {
+    pub fn topics_changed(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatResponse>> {
         self.needs_topic_check = !self.sessions.is_empty() || self.proposed.is_some();
         self.propose_next(image, now);
         self.finish()
@@ -232,7 +232,7 @@ impl ConsumerGroupState {
         id: ProposalId,
         failure: ProposalFailure,
         now: Now,
-    ) -> Vec<Effect<HeartbeatAnswer>> {
+    ) -> Vec<Effect<HeartbeatResponse>> {
         let retry_at = self.retry_at(now);
         let Some(proposed) = self.proposed.as_mut().filter(|p| p.id == id) else { return Vec::new() };
         proposed.retry_at = retry_at;
@@ -256,7 +256,7 @@ impl ConsumerGroupState {
     }
 
     /// Handles deadlines. Due at [`Self::next_deadline`]; an earlier or later call does no harm.
-    pub fn tick(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatAnswer>> {
+    pub fn tick(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatResponse>> {
         if self.deadline.is_none_or(|deadline| deadline > now.mono_ms) {
             return Vec::new();
         }
@@ -307,7 +307,7 @@ impl ConsumerGroupState {
     }
 
     /// Builds a draft with everything that is due, and proposes it. If it equals the agreed state, its
-    /// requests are answered at once.
+    /// requests get their responses at once.
     fn propose_next(&mut self, image: &Image, now: Now) {
         if self.proposed.is_some() {
             return;
@@ -340,7 +340,7 @@ impl ConsumerGroupState {
         draft.reconcile(&asked);
         let Some(change) = draft.change_from(self.agreed.as_deref(), now.wall_ms) else {
             for w in waiting {
-                self.answer(w, now);
+                self.respond(w, now);
             }
             return;
         };
@@ -361,8 +361,8 @@ impl ConsumerGroupState {
         self.sessions.iter().filter(|(id, s)| due(s) && !asks(id)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Answers a request from the agreed state.
-    fn answer(&mut self, waiting: WaitingHeartbeat, now: Now) {
+    /// Responds to a request from the agreed state.
+    fn respond(&mut self, waiting: WaitingHeartbeat, now: Now) {
         let WaitingHeartbeat { reply, request, .. } = waiting;
         if let Some(session) = self.sessions.get_mut(&request.member_id) {
             session.expires_ms = now.mono_ms + u64::from(self.limits.session_timeout_ms);
@@ -371,23 +371,24 @@ impl ConsumerGroupState {
         let member_id = request.member_id.clone();
         if request.epoch < JOIN_EPOCH {
             let epoch = request.epoch;
-            return self
-                .outbox
-                .reply(reply, HeartbeatAnswer { member_id, epoch, heartbeat_interval_ms, assignment: None });
+            return self.outbox.reply(
+                reply,
+                HeartbeatResponse { member_id, epoch, heartbeat_interval_ms, assignment: None },
+            );
         }
         let Some(member) = self.member(&member_id).cloned() else {
             return self.outbox.refuse(reply, GroupError::UnknownMemberId);
         };
         let session = self.sessions.get_mut(&member_id).expect("agreed members have sessions");
         let last_sent = session.last_sent.replace(member.clone());
-        // The member was sent this epoch but uses the one before, so that answer was lost.
+        // The member was sent this epoch but uses the one before, so that response was lost.
         let repeat = last_sent.as_ref().is_some_and(|last_sent| last_sent.epoch == member.epoch)
             && request.epoch != member.epoch.0;
         let news = last_sent.is_none_or(|last_sent| last_sent.assigned != member.assigned);
         let assignment = (request.is_full() || news || repeat).then(|| member.assigned.clone());
         self.outbox.reply(
             reply,
-            HeartbeatAnswer { member_id, epoch: member.epoch.0, heartbeat_interval_ms, assignment },
+            HeartbeatResponse { member_id, epoch: member.epoch.0, heartbeat_interval_ms, assignment },
         );
     }
 
@@ -435,7 +436,7 @@ impl ConsumerGroupState {
     }
 
     /// Completes the handling of an event and returns its effects.
-    fn finish(&mut self) -> Vec<Effect<HeartbeatAnswer>> {
+    fn finish(&mut self) -> Vec<Effect<HeartbeatResponse>> {
         self.recompute_deadline();
         assert!(self.queue.is_empty() || self.proposed.is_some(), "requests wait only for a proposal");
         let members = self.agreed.as_ref().map_or(0, |group| group.members.len());

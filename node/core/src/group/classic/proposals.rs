@@ -19,7 +19,7 @@ use strandline_record::Generation;
 impl GroupState {
     /// Handles the group's state in a new image (`None`: it does not exist). Must be called in image order,
     /// whenever the delta names the group; intermediate images may be skipped.
-    pub fn image(&mut self, group: Option<&Arc<Group>>, now: Now) -> Vec<Effect<Answer>> {
+    pub fn image(&mut self, group: Option<&Arc<Group>>, now: Now) -> Vec<Effect<ClassicResponse>> {
         if self.agreed.as_ref() == group {
             return Vec::new();
         }
@@ -43,9 +43,9 @@ impl GroupState {
         id: ProposalId,
         failure: ProposalFailure,
         now: Now,
-    ) -> Vec<Effect<Answer>> {
+    ) -> Vec<Effect<ClassicResponse>> {
         let retry = self.retry_at(now);
-        let mut final_answer = match failure {
+        let mut final_rejection = match failure {
             ProposalFailure::Rejected(rejection) if !is_shown_by_image(&rejection) => Some(rejection),
             _ => None,
         };
@@ -60,15 +60,15 @@ impl GroupState {
             true
         } else if let Some(replacement) = self.replacing.values_mut().find(|r| r.proposal == id) {
             replacement.retry_at = retry;
-            if matches!(final_answer, Some(Rejection::Invalid(_))) {
+            if matches!(final_rejection, Some(Rejection::Invalid(_))) {
                 // The new id is a member already: an earlier copy was applied, as the image will show.
-                final_answer = None;
+                final_rejection = None;
             }
             true
         } else {
             false
         };
-        if let Some(rejection) = final_answer.filter(|_| current) {
+        if let Some(rejection) = final_rejection.filter(|_| current) {
             let agreed = self.agreed.clone();
             self.refuse_and_adopt(agreed.as_ref(), GroupError::Refused(rejection), now);
         }
@@ -138,7 +138,7 @@ impl GroupState {
         }
     }
 
-    /// The proposed generation is agreed: answers its members.
+    /// The proposed generation is agreed: responds to its members.
     fn generation_agreed(&mut self, group: &Arc<Group>, now: Now) {
         self.set_agreed(Some(group.clone()));
         let mut responses = Vec::new();
@@ -153,7 +153,7 @@ impl GroupState {
             }
         }
         for (id, wait) in responses {
-            let response = self.join_answer(&id, wait, None);
+            let response = self.join_response(&id, wait, None);
             self.outbox.reply(wait.reply, response);
         }
         // Members have joined or left since the proposal.
@@ -187,7 +187,7 @@ impl GroupState {
                 self.members.iter_mut().filter_map(|(id, m)| Some((id.clone(), m.sync.take()?))).collect();
             for (id, reply) in waiting {
                 self.members.get_mut(&id).expect("listed above").extend_session(now);
-                let response = self.sync_answer(&id);
+                let response = self.sync_response(&id);
                 self.outbox.reply(reply, response);
             }
         }
@@ -209,7 +209,7 @@ impl GroupState {
             // request.
             self.propose_replacement(successor.clone(), to, info, wait, now);
         } else if let Some(wait) = wait {
-            let response = self.join_answer(&to, wait, Some(from));
+            let response = self.join_response(&to, wait, Some(from));
             self.outbox.reply(wait.reply, response);
         }
     }

@@ -15,28 +15,29 @@
 //! It takes the bytes of each rack from the placement that was reached, and never exceeds the bytes that were copied,
 //! which the walk asserts.
 
-use super::rules::{Census, NodeLoad, even_range, rack_limit};
+use super::rules::{ClusterSnapshot, NodeLoad, even_range, rack_limit};
 use crate::cluster::Traffic;
 use std::collections::BTreeMap;
 use strandline_record::BrokerId;
 
-pub(super) fn least_bytes(census: &Census<'_>, traffic: &Traffic) -> u64 {
+pub(super) fn least_bytes(snapshot: &ClusterSnapshot<'_>, traffic: &Traffic) -> u64 {
     // The bytes of each node if nothing had been copied.
-    let mut before: BTreeMap<BrokerId, u64> = census.nodes.iter().map(|node| (node.id, node.bytes)).collect();
+    let mut before: BTreeMap<BrokerId, u64> =
+        snapshot.nodes.iter().map(|node| (node.id, node.bytes)).collect();
     let mut forced_bytes = 0;
     let mut lost_bytes = 0;
     let mut dropped_bytes = 0;
     for (tp, old_holders) in &traffic.holders_before {
-        let Some(logs) = census.cluster.disks.logs.get(*tp) else { continue };
-        let old = fit_among(census, old_holders);
-        let new = fit_among(census, &logs.holders);
+        let Some(logs) = snapshot.cluster.disks.logs.get(*tp) else { continue };
+        let old = fit_among(snapshot, old_holders);
+        let new = fit_among(snapshot, &logs.holders);
         for node in &new {
             *before.entry(node.id).or_default() -= logs.bytes;
         }
         for node in &old {
             *before.entry(node.id).or_default() += logs.bytes;
         }
-        let limit = per_rack(&new).into_values().fold(rack_limit(census.cluster.image(), *tp), usize::max);
+        let limit = per_rack(&new).into_values().fold(rack_limit(snapshot.cluster.image(), *tp), usize::max);
         let keepable: usize = per_rack(&old).into_values().map(|count| count.min(limit)).sum();
         forced_bytes += new.len().saturating_sub(keepable) as u64 * logs.bytes;
         lost_bytes += new.len().saturating_sub(old.len()) as u64 * logs.bytes;
@@ -45,7 +46,7 @@ pub(super) fn least_bytes(census: &Census<'_>, traffic: &Traffic) -> u64 {
     }
     let mut deficit_bytes = 0;
     let mut surplus_bytes = 0;
-    for peers in census.peers() {
+    for peers in snapshot.peers() {
         let even = even_range(&peers, |node| node.bytes);
         let lowest = peers.iter().map(|node| node.bytes).fold(even.lowest, u64::min);
         let highest = peers.iter().map(|node| node.bytes).fold(even.highest, u64::max);
@@ -57,9 +58,9 @@ pub(super) fn least_bytes(census: &Census<'_>, traffic: &Traffic) -> u64 {
     forced_bytes.max(deficit_bytes).max(lost_bytes + surplus_bytes.saturating_sub(dropped_bytes))
 }
 
-fn fit_among<'a>(census: &'a Census<'_>, ids: &[BrokerId]) -> Vec<&'a NodeLoad> {
-    let known = ids.iter().filter_map(|id| census.position(*id));
-    known.map(|position| &census.nodes[position]).filter(|node| node.is_fit).collect()
+fn fit_among<'a>(snapshot: &'a ClusterSnapshot<'_>, ids: &[BrokerId]) -> Vec<&'a NodeLoad> {
+    let known = ids.iter().filter_map(|id| snapshot.position(*id));
+    known.map(|position| &snapshot.nodes[position]).filter(|node| node.is_fit).collect()
 }
 
 fn per_rack(nodes: &[&NodeLoad]) -> BTreeMap<Option<usize>, usize> {

@@ -1,23 +1,23 @@
 //! Steps from outside of the protocol: power losses, damage, administrators and retention.
 
-use crate::steps::Dice;
+use crate::steps::StepRng;
 use crate::world::{Message, Position, TP, World};
 use strandline_metadata::{Command, Election};
 use strandline_record::{BrokerId, Offset};
 
 impl World {
-    pub fn crash(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    pub fn crash(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let node = self.nodes.get_mut(&id)?;
         if !node.up {
             return None;
         }
         let durable = node.log.durable;
         let end = node.log.end();
-        let keep = durable + dice.below((end - durable + 1) as u64) as i64;
+        let keep = durable + rng.below((end - durable + 1) as u64) as i64;
         self.stats.lost_tails += u64::from(keep < end);
         match node.log.old.take() {
-            Some(old) if dice.one_in(2) => node.log.back_to(old),
+            Some(old) if rng.one_in(2) => node.log.back_to(old),
             _ => {
                 node.log.truncate(keep);
                 node.log.durable = keep;
@@ -25,12 +25,12 @@ impl World {
         }
         node.stop();
         node.clean_epoch = None;
-        self.forget_answers_to(id);
+        self.forget_responses_to(id);
         Some(format!("{id} loses power: keeps up to {keep} of {end}, {durable} were on disk"))
     }
 
-    pub fn clean_stop(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    pub fn clean_stop(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let node = self.nodes.get_mut(&id)?;
         if !node.up || node.replica.is_damaged() {
             return None;
@@ -40,12 +40,12 @@ impl World {
         let registered = node.registered;
         node.stop();
         node.clean_epoch = registered;
-        self.forget_answers_to(id);
+        self.forget_responses_to(id);
         Some(format!("{id} stops cleanly at {}", self.nodes[&id].log.end()))
     }
 
     /// Responses are lost with the connections of a process. Its requests may still arrive.
-    fn forget_answers_to(&mut self, id: BrokerId) {
+    fn forget_responses_to(&mut self, id: BrokerId) {
         self.net.retain(|message| !matches!(message, Message::Answer { to, .. } if *to == id));
         self.responses.retain(|(to, _)| *to != id);
         self.nodes.values_mut().for_each(|node| {
@@ -53,40 +53,40 @@ impl World {
         });
     }
 
-    pub fn fence(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    pub fn fence(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let broker = self.agreed().broker(id)?.clone();
         let command = Command::FenceBroker { id, epoch: broker.epoch };
-        if dice.one_in(4) {
+        if rng.one_in(4) {
             self.proposals.push(command);
             return Some(format!("{id} will be fenced"));
         }
         (!broker.fenced).then(|| self.agree_on(command, false))
     }
 
-    pub fn elect(&mut self, dice: &mut Dice) -> Option<String> {
-        let to = dice.broker();
+    pub fn elect(&mut self, rng: &mut StepRng) -> Option<String> {
+        let to = rng.broker();
         (self.partition().leader != Some(to))
             .then(|| self.agree_on(Command::ElectLeader { tp: TP, kind: Election::To(to) }, false))
     }
 
-    pub fn elect_unclean(&mut self, _: &mut Dice) -> Option<String> {
+    pub fn elect_unclean(&mut self, _: &mut StepRng) -> Option<String> {
         self.partition()
             .leader
             .is_none()
             .then(|| self.agree_on(Command::ElectLeader { tp: TP, kind: Election::Unclean }, false))
     }
 
-    pub fn min_isr(&mut self, dice: &mut Dice) -> Option<String> {
-        let value = (1 + dice.below(2)).to_string();
+    pub fn min_isr(&mut self, rng: &mut StepRng) -> Option<String> {
+        let value = (1 + rng.below(2)).to_string();
         let set = [("min.insync.replicas".into(), value.as_str().into())].into();
         let command = Command::AlterTopicConfigs { topic: TP.topic, set, unset: Default::default() };
         Some(self.agree_on(command, false))
     }
 
-    pub fn damage(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
-        let at = dice.below(64);
+    pub fn damage(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
+        let at = rng.below(64);
         let node = self.nodes.get_mut(&id)?;
         if !node.up || node.replica.is_damaged() || node.log.durable == node.log.start {
             return None;
@@ -100,8 +100,8 @@ impl World {
         Some(format!("{id} finds damage from {from}"))
     }
 
-    pub fn delete_records(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    pub fn delete_records(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let node = self.nodes.get_mut(&id)?;
         if let Position::Follower(follower) = &node.position {
             // A follower applies retention on its own.
@@ -110,7 +110,7 @@ impl World {
                 return None;
             }
             // Everything, as if no record had come for long.
-            let count = if dice.one_in(2) { range } else { 1 + dice.below(range as u64) as i64 };
+            let count = if rng.one_in(2) { range } else { 1 + rng.below(range as u64) as i64 };
             let to = node.log.start + count;
             self.committed.delete(&node.log, to);
             node.log.delete_below(to);
@@ -122,7 +122,7 @@ impl World {
             return None;
         }
         let range = leader.high_watermark().get() - leader.log_start().get();
-        let to = leader.log_start().get() + 1 + dice.below(range as u64) as i64;
+        let to = leader.log_start().get() + 1 + rng.below(range as u64) as i64;
         leader.log_start_moved(Offset(to));
         self.committed.delete(&node.log, to);
         node.log.delete_below(to);
@@ -131,8 +131,8 @@ impl World {
     }
 
     /// Adds or removes one replica at the front, in the middle or at the end of the list.
-    pub fn set_replicas(&mut self, dice: &mut Dice) -> Option<String> {
-        let id = dice.broker();
+    pub fn set_replicas(&mut self, rng: &mut StepRng) -> Option<String> {
+        let id = rng.broker();
         let partition = self.partition();
         let mut replicas = partition.replicas.clone();
         match replicas.iter().position(|&replica| replica == id) {
@@ -140,7 +140,7 @@ impl World {
                 replicas.remove(at);
             }
             Some(_) => return None,
-            None => replicas.insert(dice.below(replicas.len() as u64 + 1) as usize, id),
+            None => replicas.insert(rng.below(replicas.len() as u64 + 1) as usize, id),
         }
         let partition_epoch = partition.partition_epoch;
         Some(self.agree_on(Command::SetReplicas { tp: TP, partition_epoch, replicas }, false))

@@ -4,11 +4,11 @@ use crate::world::mix;
 use std::ops::RangeInclusive;
 
 #[derive(Debug)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub fn new(seed: u64) -> Self {
-        Dice(mix(seed))
+        Rng(mix(seed))
     }
 
     pub fn number(&mut self) -> u64 {
