@@ -11,7 +11,7 @@ use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
 use crate::http::problem::Problem;
 use crate::http::readiness::Readiness;
-use crate::http::registry::KnownIds;
+use crate::http::registry::SchemaIdCache;
 use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
 use crate::reporter::Reporter;
@@ -51,7 +51,7 @@ pub struct App {
     pub(crate) scraping: Mutex<()>,
     /// Held while a list of schemas with their texts is built, which may be large.
     pub(crate) listing_schemas: Mutex<()>,
-    pub(crate) known_ids: KnownIds,
+    pub(crate) id_cache: SchemaIdCache,
     /// Limits the number of connections.
     pub(crate) connections: Arc<Semaphore>,
     default_topic: Arc<str>,
@@ -81,7 +81,8 @@ pub trait OwnNode: Debug + Send + Sync {
     /// Whether the node serves and its replicas have caught up.
     fn in_sync(&self) -> bool;
 
-    /// Index of the last change in the node's metadata. With it, the gateway repeats answers that cannot have changed.
+    /// Index of the last change in the node's metadata. With it, the gateway repeats responses that cannot have
+    /// changed.
     fn metadata_index(&self) -> Option<u64> {
         None
     }
@@ -174,7 +175,7 @@ impl App {
             host,
             scraping: Mutex::new(()),
             listing_schemas: Mutex::new(()),
-            known_ids: KnownIds::default(),
+            id_cache: SchemaIdCache::default(),
             connections: Arc::new(Semaphore::new(config.max_connections)),
             default_topic: config.default_topic.as_str().into(),
             default_exists: AtomicBool::new(false),

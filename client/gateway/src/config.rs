@@ -41,11 +41,11 @@ pub struct GatewayConfig {
     pub max_consumers: usize,
     /// Time without requests after which such a consumer leaves its group.
     pub consumer_idle: Duration,
-    /// Whether callers must log in and have rights, whatever other nodes demand.
+    /// Whether callers must log in and have permissions, whatever other nodes require.
     pub access: AccessConfig,
     /// Time for which the response to a request with an `Idempotency-Key` is repeated to retries.
     pub idempotency_window: Duration,
-    /// Maximum number of such answers. The oldest are dropped first.
+    /// Maximum number of such responses. The oldest are dropped first.
     pub idempotency_max_keys: usize,
 }
 

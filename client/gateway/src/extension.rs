@@ -1,19 +1,19 @@
 //! Routes and background work that a gateway serves without knowing them, such as the ingest pipeline.
 //!
 //! An extension implements [`GatewayExtension`] and is listed in [`Host::extensions`](crate::Host::extensions). Its
-//! handlers take [`extract`](crate::http::extract)'s requests, answer with a
-//! [`Problem`] on errors, and may use the functions of this module.
+//! handlers take [`extract`](crate::http::extract)'s requests, respond with a [`Problem`] on errors, and may use the
+//! functions of this module.
 //!
 //! The simulation has no extension, and so links no database.
 
 pub use crate::app::is_topic_name;
-pub use crate::http::access::{Accepted, HttpListener, Requester, as_seen_by_caller, for_caller};
+pub use crate::http::access::{ConnectionOrigin, HttpListener, Requester, as_seen_by_caller, for_caller};
 pub use crate::http::declaration::{Route, Rule, Usage};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;
-pub use strandline_limits::aside::{self, run as run_schema_work};
-pub use strandline_operations::Draft;
+pub use strandline_limits::offload::{self, run as run_schema_work};
+pub use strandline_operations::RecordDraft;
 
 use crate::http::problem::Problem;
 use futures::future::BoxFuture;
@@ -30,12 +30,12 @@ pub trait GatewayExtension: Debug + Send + Sync {
     /// The routes. A path that the gateway or another extension has too panics at the start.
     fn routes(&self) -> Vec<Route>;
 
-    /// Problem types that only these routes answer with, each with its status and meaning, for `/docs`.
+    /// Problem types that only these routes respond with, each with its status and meaning, for `/docs`.
     fn problems(&self) -> &'static [(&'static str, &'static str)];
 
     /// Checks the records that a request asks to write, in the task of the request. Returns those that must not be
     /// written, by their index, each with the reason. After an error, none is written.
-    fn screen<'a>(&'a self, _records: &'a [Draft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
+    fn screen<'a>(&'a self, _records: &'a [RecordDraft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
         Box::pin(async { Ok(Rejections::new()) })
     }
 
@@ -71,10 +71,10 @@ pub type Rejections = BTreeMap<usize, Problem>;
 /// Next offsets by topic id and partition.
 pub type NextOffsets = BTreeMap<([u8; 16], i32), i64>;
 
-/// An operation on a resource.
+/// A permission: an operation on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
-    /// A login, where the cluster demands one. The handler checks the rest with [`Requester`].
+pub enum Permission {
+    /// A login, where the cluster requires one. The handler checks the rest with [`Requester`].
     LoggedIn,
     /// On the cluster.
     Cluster(AclOperation),

@@ -13,7 +13,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use strandline_limits::{CloseReason, Crowding};
+use strandline_limits::{CloseReason, ConnectionPressure};
 use tokio::time::Instant;
 
 /// Shortest idle timeout; longer than the 60 s for which load balancers keep idle connections. It applies when
@@ -23,7 +23,7 @@ pub(crate) const IDLE_MIN: Duration = Duration::from_secs(75);
 /// The timer of one connection, which hyper uses for the head timeout.
 pub(crate) struct HeadTimer {
     control: ReadControl,
-    crowding: Crowding,
+    pressure: ConnectionPressure,
     /// Time from the first to the last byte of a request head.
     limit: Duration,
 }
@@ -37,8 +37,8 @@ struct HeadSleep {
 }
 
 impl HeadTimer {
-    pub(crate) fn new(control: ReadControl, crowding: Crowding, limit: Duration) -> Self {
-        HeadTimer { control, crowding, limit }
+    pub(crate) fn new(control: ReadControl, pressure: ConnectionPressure, limit: Duration) -> Self {
+        HeadTimer { control, pressure, limit }
     }
 }
 
@@ -49,7 +49,7 @@ impl Timer for HeadTimer {
             control: self.control.clone(),
             limit: self.limit,
             has_begun: false,
-            late: Mutex::new(Box::pin(self.crowding.clone().silence(IDLE_MIN, idle))),
+            late: Mutex::new(Box::pin(self.pressure.clone().silence(IDLE_MIN, idle))),
         })
     }
 
@@ -101,7 +101,7 @@ mod tests {
     async fn idle_connections_stay_open_while_there_are_enough_but_a_request_head_must_arrive_quickly() {
         let control = ReadControl::default();
         let slots = Arc::new(Semaphore::new(1));
-        let timer = HeadTimer::new(control.clone(), Crowding::new(slots.clone(), 1), LIMIT);
+        let timer = HeadTimer::new(control.clone(), ConnectionPressure::new(slots.clone(), 1), LIMIT);
         let began = Instant::now();
         timer.sleep(IDLE).await;
         assert_eq!(began.elapsed(), IDLE);

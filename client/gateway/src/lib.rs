@@ -10,9 +10,9 @@
 //! alone. Both call [`serve`]. A gateway keeps nothing that an acknowledgement depends on, so
 //! any gateway can serve any topic.
 //!
-//! Invariants: a write is answered with 200 only when its records are on disk on every in-sync replica; an
-//! answer with 429 or 5xx tells whether the request may have taken effect ([`http::problem`]);
-//! [`GatewayConfig`] limits every queue, body and wait.
+//! Invariants: a write gets status 200 only when its records are on disk on every in-sync replica; a response with 429
+//! or 5xx tells whether the request may have taken effect ([`http::problem`]); [`GatewayConfig`] limits every queue,
+//! body and wait.
 #![warn(missing_docs)]
 
 mod app;
@@ -20,10 +20,10 @@ mod config;
 pub mod extension;
 pub mod http;
 mod keep_alive;
-mod lanes;
 mod live;
 pub mod metrics;
 mod private_producers;
+mod producer_slots;
 mod reporter;
 mod server;
 mod shared_producers;

@@ -7,18 +7,18 @@
 //! other. So a restarted gateway cannot abort the transactions of its last run, and their timeout is that of a request.
 
 use crate::http::problem::Problem;
-use crate::lanes::{Lanes, Topics};
+use crate::producer_slots::{ProducerSlots, Topics};
 use crate::reporter::Reporter;
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, Transaction};
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-pub(crate) fn topics_of(records: &[Draft]) -> Topics {
+pub(crate) fn topics_of(records: &[RecordDraft]) -> Topics {
     records.chunk_by(|one, next| one.topic == next.topic).map(|run| run[0].topic.clone()).collect()
 }
 
@@ -26,15 +26,15 @@ pub(crate) fn topics_of(records: &[Draft]) -> Topics {
 pub(crate) struct PrivateProducers {
     builder: ProducerBuilder,
     /// Longest wait for a producer.
-    patience: Duration,
-    lanes: Lanes,
+    max_wait: Duration,
+    slots: ProducerSlots,
     idle: Mutex<Vec<Producer>>,
 }
 
 impl PrivateProducers {
     /// Producers are built when they are first needed.
-    pub(crate) fn new(builder: ProducerBuilder, patience: Duration, reporter: Reporter) -> Self {
-        PrivateProducers { builder, patience, lanes: Lanes::new(reporter), idle: Mutex::default() }
+    pub(crate) fn new(builder: ProducerBuilder, max_wait: Duration, reporter: Reporter) -> Self {
+        PrivateProducers { builder, max_wait, slots: ProducerSlots::new(reporter), idle: Mutex::default() }
     }
 
     /// Lends a producer to `write`, which must wait for the results of all its records.
@@ -46,7 +46,7 @@ impl PrivateProducers {
         topics: Topics,
         write: impl FnOnce(Producer) -> F,
     ) -> Result<F::Output, Problem> {
-        let lent = self.lanes.run(topics, self.patience, Box::pin(self.lend_now(write))).await;
+        let lent = self.slots.run(topics, self.max_wait, Box::pin(self.lend_now(write))).await;
         lent.ok_or_else(|| {
             not_ready("too many large or refused writes to these topics wait for the cluster")
         })?
@@ -70,7 +70,7 @@ impl PrivateProducers {
         topics: Topics,
         write: impl FnOnce(Transaction) -> F,
     ) -> Result<F::Output, Problem> {
-        let ended = self.lanes.run(topics, self.patience, Box::pin(self.transact_now(client, write))).await;
+        let ended = self.slots.run(topics, self.max_wait, Box::pin(self.transact_now(client, write))).await;
         ended.ok_or_else(|| not_ready("too many atomic writes to these topics wait for the cluster"))?
     }
 
@@ -82,21 +82,21 @@ impl PrivateProducers {
         // Random, because gateways that share a name would fence each other.
         let build = || {
             let id = format!("strandline-gateway-{:016x}", client.fork_seed());
-            let timeout = self.patience.min(TRANSACTION_TIMEOUT_MAX);
+            let timeout = self.max_wait.min(TRANSACTION_TIMEOUT_MAX);
             self.builder.clone().transactional_id(id).transaction_timeout(timeout).build()
         };
         let idle = self.idle.lock().pop();
-        let mut loan = Loan { pool: self, producer: idle.map_or_else(build, Ok)? };
+        let mut borrowed = BorrowedProducer { pool: self, producer: idle.map_or_else(build, Ok)? };
         let begin = async {
-            match loan.producer.begin().await {
+            match borrowed.producer.begin().await {
                 Err(error) if *error.kind() == ErrorKind::Fenced => {
-                    loan.producer = build()?;
-                    loan.producer.begin().await
+                    borrowed.producer = build()?;
+                    borrowed.producer.begin().await
                 }
                 begun => begun,
             }
         };
-        let transaction = match tokio::time::timeout(self.patience, begin).await {
+        let transaction = match tokio::time::timeout(self.max_wait, begin).await {
             Ok(Ok(transaction)) => transaction,
             Ok(Err(error)) if !error.may_have_happened() => return Err(error.into()),
             // The doubt is about the transaction of an earlier request.
@@ -108,12 +108,12 @@ impl PrivateProducers {
 
 /// Returns a transactional producer to its pool, also if the request is cancelled: the cluster remembers each id for
 /// days.
-struct Loan<'a> {
+struct BorrowedProducer<'a> {
     pool: &'a PrivateProducers,
     producer: Producer,
 }
 
-impl Drop for Loan<'_> {
+impl Drop for BorrowedProducer<'_> {
     fn drop(&mut self) {
         self.pool.idle.lock().push(self.producer.clone());
     }

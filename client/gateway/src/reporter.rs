@@ -3,7 +3,7 @@
 use crate::app::OwnNode;
 use std::net::IpAddr;
 use std::sync::Arc;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
 
 /// Reports to the gateway's own node. A gateway without one reports nothing.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl Reporter {
 
 /// Describes a limit whose use is not counted by caller.
 pub(crate) fn without_owner(limit: Limit) -> Bottleneck {
-    Bottleneck { limit, owner: Owner::Unknown, affected: Affected::Node }
+    Bottleneck { limit, owner: Owner::Unknown, affected: AffectedClients::Node }
 }
 
 /// Names a caller. `user` is empty where callers do not log in.

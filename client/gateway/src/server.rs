@@ -7,11 +7,11 @@
 use crate::app::{App, AppState, Host};
 use crate::config::{GatewayConfig, ServeError};
 use crate::http;
-use crate::http::access::{Accepted, Via};
+use crate::http::access::{ConnectionOrigin, RequestListener};
 use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
 use crate::keep_alive::{HeadTimer, IDLE_MIN};
-use crate::metrics::AnsweredRequest;
+use crate::metrics::CompletedRequest;
 use crate::reporter::without_owner;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
 use axum::Router;
@@ -27,7 +27,7 @@ use std::convert::Infallible;
 use std::future::{Future, Ready};
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_limits::{Crowding, Limit, Recipient};
+use strandline_limits::{ConnectionPressure, Limit, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tower::Service;
@@ -35,11 +35,11 @@ use tower::Service;
 /// Maximum size of the request line and headers.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_HEADERS: usize = 128;
-/// A longer body may still be arriving when its request has been answered.
+/// A longer body may still be arriving when its response has been sent.
 const LONG_BODY: u64 = 16 << 10;
 /// Time for requests in progress when the gateway stops. A node stops after its gateway, and both must finish
 /// before a supervisor kills the process (Docker does after 10 s).
-const LAST_ANSWERS: Duration = Duration::from_secs(3);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
 /// Serves HTTP until `shutdown` completes, then stops accepting requests and lets those in progress finish.
 ///
@@ -53,14 +53,14 @@ pub async fn serve<L>(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError>
 where
-    L: Listener<Addr: Into<Accepted>>,
+    L: Listener<Addr: Into<ConnectionOrigin>>,
 {
     serve_boxed(config, Box::new(listener), client, host, Box::pin(shutdown)).await
 }
 
 /// An object-safe listener.
 trait Accept: Send {
-    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, Accepted)>;
+    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, ConnectionOrigin)>;
 }
 
 /// The byte stream of a connection.
@@ -70,8 +70,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 type BoxedIo = Box<dyn Io>;
 
-impl<L: Listener<Addr: Into<Accepted>>> Accept for L {
-    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, Accepted)> {
+impl<L: Listener<Addr: Into<ConnectionOrigin>>> Accept for L {
+    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, ConnectionOrigin)> {
         Box::pin(async {
             let (io, peer) = Listener::accept(self).await;
             (Box::new(io) as BoxedIo, peer.into())
@@ -110,19 +110,19 @@ async fn serve_all(
     let mut builder = http1::Builder::new();
     let idle = app.config.connections_max_idle.max(IDLE_MIN);
     let between_requests = if app.config.access.login_required { IDLE_MIN } else { idle };
-    let crowding = Crowding::new(app.connections.clone(), app.config.max_connections);
+    let pressure = ConnectionPressure::new(app.connections.clone(), app.config.max_connections);
     builder.header_read_timeout(between_requests).max_buf_size(MAX_HEADER_BYTES).max_headers(MAX_HEADERS);
     let open = GracefulShutdown::new();
     let mut expiring = std::pin::pin!(app.instances.expire());
-    let mut governing = std::pin::pin!(app.admission.govern());
+    let mut adapting = std::pin::pin!(app.admission.adapt_write_limit());
     let mut watching = std::pin::pin!(app.admission.responses.watch(idle));
     let mut following = std::pin::pin!(app.access.follow(&app.own_client));
     loop {
-        let (io, Accepted { peer, via }) = tokio::select! {
+        let (io, ConnectionOrigin { peer, request_listener }) = tokio::select! {
             biased;
             () = &mut shutdown => break,
             () = &mut expiring => unreachable!("expire() never returns"),
-            never = &mut governing => never,
+            never = &mut adapting => never,
             never = &mut watching => never,
             never = &mut following => never,
             accepted = listener.accept() => accepted,
@@ -132,19 +132,19 @@ async fn serve_all(
             app.reporter.refused(|| without_owner(Limit::Connections));
             continue;
         };
-        crowding.slot_taken();
+        pressure.slot_taken();
         let control = ReadControl::default();
         let disconnect = control.disconnect().clone();
         let recipient = Recipient::new(disconnect.clone());
-        let service = PerConnection {
+        let service = ConnectionService {
             app: app.clone(),
-            via,
+            request_listener,
             router: router.clone(),
             peer: Peer(peer),
             control: control.clone(),
             recipient: recipient.clone(),
         };
-        builder.timer(HeadTimer::new(control.clone(), crowding.clone(), header_timeout));
+        builder.timer(HeadTimer::new(control.clone(), pressure.clone(), header_timeout));
         let io = TokioIo::new(ThrottledConnection::new(io, app.clone(), control, recipient));
         let connection = open.watch(builder.serve_connection(io, service));
         let app = app.clone();
@@ -174,7 +174,7 @@ async fn serve_all(
         let app = app.clone();
         async move { join_all(app.host.extensions.iter().map(|extension| extension.close())).await }
     });
-    let until = tokio::time::Instant::now() + LAST_ANSWERS;
+    let until = tokio::time::Instant::now() + SHUTDOWN_GRACE;
     if tokio::time::timeout_at(until, open.shutdown()).await.is_err() {
         tracing::warn!("some HTTP requests did not finish before the gateway stopped");
     }
@@ -219,9 +219,9 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
 }
 
 /// The service of one connection.
-struct PerConnection {
+struct ConnectionService {
     app: AppState,
-    via: Via,
+    request_listener: RequestListener,
     router: Router,
     peer: Peer,
     control: ReadControl,
@@ -235,12 +235,12 @@ fn head_bytes(request: &axum::http::Request<hyper::body::Incoming>) -> usize {
     line + headers.sum::<usize>()
 }
 
-impl PerConnection {
+impl ConnectionService {
     /// Refuses a write before routing if no slot is free.
     fn refuse_early(&self, request: &axum::http::Request<hyper::body::Incoming>) -> Option<Response> {
         let EarlyRefusal { response, wait } =
             self.app.admission.refuse_early(request.method(), request.uri().path(), self.app.policies())?;
-        self.app.meters.answered(&AnsweredRequest {
+        self.app.meters.count_request(&CompletedRequest {
             method: request.method(),
             route: Some(request.uri().path()),
             status: response.status(),
@@ -256,7 +256,7 @@ impl PerConnection {
     }
 }
 
-impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for PerConnection {
+impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for ConnectionService {
     type Response = Response;
     type Error = Infallible;
     type Future = Either<
@@ -280,10 +280,10 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Per
             let response = http::registry::refusal(problem, request.uri().path(), request.headers());
             return Either::Left(std::future::ready(Ok(response)));
         }
-        request.extensions_mut().insert(self.via.clone());
+        request.extensions_mut().insert(self.request_listener.clone());
         request.extensions_mut().insert(self.peer);
         request.extensions_mut().insert(self.recipient.clone());
-        Either::Right(Box::pin(strandline_limits::aside::on_demand(Box::pin(
+        Either::Right(Box::pin(strandline_limits::offload::on_demand(Box::pin(
             self.router.clone().call(request),
         ))))
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Producer, Record};
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 
 /// The reason why a record was not acknowledged.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) enum WriteFailure {
 }
 
 /// The outcome of one record.
-pub(crate) type Written = Result<Delivery, WriteFailure>;
+pub(crate) type WriteResult = Result<Delivery, WriteFailure>;
 
 /// Time by which a request may outlast its timeout, so that the producers can report their own first.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
@@ -47,15 +47,15 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 pub(crate) async fn write(
     app: &AppState,
     permit: Permit,
-    drafts: Vec<Draft>,
-) -> Result<Vec<Written>, Problem> {
+    drafts: Vec<RecordDraft>,
+) -> Result<Vec<WriteResult>, Problem> {
     let timeout = app.config.request_timeout + TIMEOUT_GRACE;
     let app = app.clone();
     let work = async move { write_drafts(&app, permit, drafts).await };
-    let Ok(written) = tokio::time::timeout(timeout, Uncancellable(Some(Box::pin(work)))).await else {
+    let Ok(written) = tokio::time::timeout(timeout, SpawnOnDrop(Some(Box::pin(work)))).await else {
         return Err(too_late());
     };
-    let has_no_producer = |written: &Written| matches!(written, Err(WriteFailure::NoProducer(_)));
+    let has_no_producer = |written: &WriteResult| matches!(written, Err(WriteFailure::NoProducer(_)));
     match written.first() {
         Some(Err(WriteFailure::NoProducer(problem))) if written.iter().all(has_no_producer) => {
             Err(problem.clone())
@@ -78,7 +78,7 @@ struct TopicRecords {
     records: Vec<Record>,
 }
 
-async fn write_drafts(app: &App, mut permit: Permit, drafts: Vec<Draft>) -> Vec<Written> {
+async fn write_drafts(app: &App, mut permit: Permit, drafts: Vec<RecordDraft>) -> Vec<WriteResult> {
     let mut by_topic: BTreeMap<Arc<str>, TopicRecords> = BTreeMap::new();
     for (index, draft) in drafts.into_iter().enumerate() {
         let of_topic = by_topic.entry(draft.topic.clone()).or_default();
@@ -90,7 +90,7 @@ async fn write_drafts(app: &App, mut permit: Permit, drafts: Vec<Draft>) -> Vec<
         (topic, indexes.into_iter().zip(results))
     });
     let mut writes: FuturesUnordered<_> = writes.collect();
-    let mut written: Vec<(usize, Written)> = Vec::new();
+    let mut written: Vec<(usize, WriteResult)> = Vec::new();
     while let Some((topic, results)) = writes.next().await {
         written.extend(results);
         if !writes.is_empty() {
@@ -101,7 +101,7 @@ async fn write_drafts(app: &App, mut permit: Permit, drafts: Vec<Draft>) -> Vec<
     written.into_iter().map(|(_, result)| result).collect()
 }
 
-async fn write_topic(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<Written> {
+async fn write_topic(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<WriteResult> {
     let producer = match app.shared_producers.of(topic) {
         Ok(producer) => producer,
         Err(error) => return without_producer(&error.into(), records.len()),
@@ -135,19 +135,19 @@ fn may_concern_another_record(error: &Error) -> bool {
         && !error.may_have_happened()
 }
 
-async fn write_alone(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<Written> {
+async fn write_alone(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<WriteResult> {
     let count = records.len();
     let lent =
         app.private_producers.lend([topic.clone()].into(), |producer| send_all(producer, records)).await;
     lent.unwrap_or_else(|problem| without_producer(&problem, count))
 }
 
-fn without_producer(problem: &Problem, records: usize) -> Vec<Written> {
+fn without_producer(problem: &Problem, records: usize) -> Vec<WriteResult> {
     (0..records).map(|_| Err(WriteFailure::NoProducer(problem.clone()))).collect()
 }
 
 /// Sends all records, and then waits for all of them.
-async fn send_all(producer: Producer, records: Vec<Record>) -> Vec<Written> {
+async fn send_all(producer: Producer, records: Vec<Record>) -> Vec<WriteResult> {
     let mut sent = Vec::with_capacity(records.len());
     for record in records {
         sent.push(producer.send(record).await);
@@ -164,9 +164,9 @@ async fn send_all(producer: Producer, records: Vec<Record>) -> Vec<Written> {
 }
 
 /// A future that continues as a task if it is dropped. That is cheaper than a task for each request.
-struct Uncancellable<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+struct SpawnOnDrop<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
-impl<T: Send + 'static> Future for Uncancellable<T> {
+impl<T: Send + 'static> Future for SpawnOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
@@ -180,7 +180,7 @@ impl<T: Send + 'static> Future for Uncancellable<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for Uncancellable<T> {
+impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
     fn drop(&mut self) {
         if let Some(work) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -202,7 +202,7 @@ mod tests {
         let app = App::without_cluster();
         let (parts, ()) = axum::http::Request::new(()).into_parts();
         let permit = app.admission.admit(&parts, Class::Write, 100).unwrap();
-        let cancelled = write(&app, permit, vec![Draft::to("t").value("x")]).now_or_never();
+        let cancelled = write(&app, permit, vec![RecordDraft::to("t").value("x")]).now_or_never();
         assert!(cancelled.is_none());
         assert_eq!(app.admission.in_use().bytes, 100);
         sleep(2 * app.config.request_timeout).await;

@@ -23,6 +23,6 @@ pub use amount::{Amount, digits_before_exponent, is_number, without_separators};
 pub use checked::CheckedReader;
 pub use decimals::{DecimalSign, Decimals, Evidence, both_readings};
 pub use encoding_rs::Encoding;
-pub use packed::{Opened, Unpacked, Unreadable, decompress, is_packed, open, unpack};
+pub use packed::{OpenedFile, UnpackError, UnpackedFile, decompress, is_packed, open, unpack};
 pub use rows::Rows;
 pub use text::{DecodingReader, decode, encoding, is_invisible, trimmed};

@@ -19,7 +19,7 @@ const XML_FACTOR: usize = 16;
 
 /// Why a file was not unpacked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum UnpackError {
     /// It exceeds a limit.
     #[error("{0}")]
     TooLarge(String),
@@ -33,8 +33,8 @@ pub enum Unreadable {
 
 /// The content of a packed file.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unpacked {
-    /// What was compressed.
+pub enum UnpackedFile {
+    /// The decompressed bytes.
     Bytes(Vec<u8>),
     /// The sheet of a workbook, as UTF-8 text for [`Rows`](super::Rows).
     Table(Vec<u8>),
@@ -50,27 +50,27 @@ pub fn is_packed(head: &[u8]) -> bool {
 ///
 /// # Errors
 /// The cause, for the sender.
-pub fn unpack(file: &[u8], sheet: Option<&str>, most: usize) -> Result<Option<Unpacked>, Unreadable> {
+pub fn unpack(file: &[u8], sheet: Option<&str>, most: usize) -> Result<Option<UnpackedFile>, UnpackError> {
     let plain = file.starts_with(GZIP).then(|| decompress(MultiGzDecoder::new(file), most)).transpose()?;
     let content = plain.as_deref().unwrap_or(file);
     if content.starts_with(ZIP) {
         let table = workbook::table(content, sheet, most.saturating_mul(XML_FACTOR), most)?;
-        return Ok(Some(Unpacked::Table(table)));
+        return Ok(Some(UnpackedFile::Table(table)));
     }
     no_sheet(sheet)?;
-    Ok(plain.map(Unpacked::Bytes))
+    Ok(plain.map(UnpackedFile::Bytes))
 }
 
 /// Reads a decoder to its end, but no more than `most` bytes.
 ///
 /// # Errors
 /// If the data is damaged or longer.
-pub fn decompress(decoder: impl Read, most: usize) -> Result<Vec<u8>, Unreadable> {
+pub fn decompress(decoder: impl Read, most: usize) -> Result<Vec<u8>, UnpackError> {
     let mut plain = Vec::new();
     match decoder.take((most as u64).saturating_add(1)).read_to_end(&mut plain) {
         Ok(length) if length <= most => Ok(plain),
-        Ok(_) => Err(Unreadable::TooLarge(format!("it has more than {most} bytes when it is decompressed"))),
-        Err(error) => Err(Unreadable::Invalid(damaged(&error))),
+        Ok(_) => Err(UnpackError::TooLarge(format!("it has more than {most} bytes when it is decompressed"))),
+        Err(error) => Err(UnpackError::Invalid(damaged(&error))),
     }
 }
 
@@ -78,50 +78,50 @@ fn damaged(error: &io::Error) -> String {
     format!("the compressed data is damaged or incomplete ({error})")
 }
 
-fn no_sheet(sheet: Option<&str>) -> Result<(), Unreadable> {
+fn no_sheet(sheet: Option<&str>) -> Result<(), UnpackError> {
     match sheet {
-        Some(sheet) => Err(Unreadable::Invalid(format!("it is not a workbook, and has no sheet {sheet:?}"))),
+        Some(sheet) => Err(UnpackError::Invalid(format!("it is not a workbook, and has no sheet {sheet:?}"))),
         None => Ok(()),
     }
 }
 
 /// The content of a file of any size.
-pub enum Opened<'a> {
-    /// The file itself, or what was compressed.
+pub enum OpenedFile<'a> {
+    /// The file itself, or its decompressed bytes.
     Stream(Box<dyn Read + 'a>),
-    /// As [`Unpacked::Table`].
+    /// As [`UnpackedFile::Table`].
     Table(Vec<u8>),
 }
 
-impl std::fmt::Debug for Opened<'_> {
+impl std::fmt::Debug for OpenedFile<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if matches!(self, Opened::Stream(_)) { "Stream" } else { "Table" })
+        f.write_str(if matches!(self, OpenedFile::Stream(_)) { "Stream" } else { "Table" })
     }
 }
 
 /// Like [`unpack`], for a stream. Only a workbook is held in memory.
 ///
 /// # Errors
-/// Those of `input`, or one that wraps an [`Unreadable`].
-pub fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<Opened<'a>> {
-    let invalid = |why: Unreadable| io::Error::new(ErrorKind::InvalidData, why);
+/// Those of `input`, or one that wraps an [`UnpackError`].
+pub fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<OpenedFile<'a>> {
+    let invalid = |why: UnpackError| io::Error::new(ErrorKind::InvalidData, why);
     let (is_compressed, mut input) = begins_with(Box::new(input), GZIP)?;
     if is_compressed {
-        let counted = Counted { input, bytes: 0 };
-        input = Box::new(Decompressed { decoder: MultiGzDecoder::new(counted), bytes: 0 });
+        let counted = CountingReader { input, bytes: 0 };
+        input = Box::new(BoundedGzipReader { decoder: MultiGzDecoder::new(counted), bytes: 0 });
     }
     let (is_workbook, input) = begins_with(input, ZIP)?;
     if !is_workbook {
         no_sheet(sheet).map_err(invalid)?;
-        return Ok(Opened::Stream(input));
+        return Ok(OpenedFile::Stream(input));
     }
     let mut file = Vec::new();
     if input.take(MAX_WORKBOOK_BYTES as u64).read_to_end(&mut file)? == MAX_WORKBOOK_BYTES {
         let why = format!("the workbook has more than {MAX_WORKBOOK_BYTES} bytes; save it as CSV");
-        return Err(invalid(Unreadable::TooLarge(why)));
+        return Err(invalid(UnpackError::TooLarge(why)));
     }
     let most = allowed(file.len() as u64).min(MAX_WORKBOOK_BYTES as u64) as usize;
-    workbook::table(&file, sheet, most, most).map(Opened::Table).map_err(invalid)
+    workbook::table(&file, sheet, most, most).map(OpenedFile::Table).map_err(invalid)
 }
 
 /// Bytes to which so many packed ones may grow.
@@ -141,12 +141,12 @@ fn begins_with<'a>(mut input: Box<dyn Read + 'a>, mark: &[u8]) -> io::Result<(bo
     Ok((head == mark, Box::new(Cursor::new(head).chain(input))))
 }
 
-struct Counted<R> {
+struct CountingReader<R> {
     input: R,
     bytes: u64,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
         self.bytes += read as u64;
@@ -155,12 +155,12 @@ impl<R: Read> Read for Counted<R> {
 }
 
 /// A gzip stream that ends with an error if it grows as only a bomb does.
-struct Decompressed<R> {
-    decoder: MultiGzDecoder<Counted<R>>,
+struct BoundedGzipReader<R> {
+    decoder: MultiGzDecoder<CountingReader<R>>,
     bytes: u64,
 }
 
-impl<R: Read> Read for Decompressed<R> {
+impl<R: Read> Read for BoundedGzipReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         // The kind changes, because readers of JSON take an unexpected end for that of their own text.
         let read = self.decoder.read(buffer).map_err(|error| match error.kind() {
@@ -172,7 +172,7 @@ impl<R: Read> Read for Decompressed<R> {
             let why = format!(
                 "it grows more than {MAX_RATIO} times when it is decompressed; if that is right, use gunzip first"
             );
-            return Err(io::Error::new(ErrorKind::InvalidData, Unreadable::TooLarge(why)));
+            return Err(io::Error::new(ErrorKind::InvalidData, UnpackError::TooLarge(why)));
         }
         Ok(read)
     }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     fn streamed(file: &[u8]) -> io::Result<Vec<u8>> {
-        let Opened::Stream(mut stream) = open(file, None)? else { panic!("it is no workbook") };
+        let OpenedFile::Stream(mut stream) = open(file, None)? else { panic!("it is no workbook") };
         let mut all = Vec::new();
         stream.read_to_end(&mut all).map(|_| all)
     }
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn compressed_text_is_read_whole_and_other_text_as_it_is() {
         let joined = [gzip(b"a,b\n"), gzip(b"1,2\n")].concat();
-        assert_eq!(unpack(&joined, None, 8), Ok(Some(Unpacked::Bytes(b"a,b\n1,2\n".to_vec()))));
+        assert_eq!(unpack(&joined, None, 8), Ok(Some(UnpackedFile::Bytes(b"a,b\n1,2\n".to_vec()))));
         assert_eq!(streamed(&joined).unwrap(), b"a,b\n1,2\n");
         for text in [&b""[..], b"P", b"PK,amount\n", b"\x1f"] {
             assert_eq!(unpack(text, None, 0), Ok(None));
@@ -211,11 +211,11 @@ mod tests {
     fn a_cut_file_and_a_bomb_are_refused() {
         let file = gzip(b"a,b\n1,2\n");
         for length in 2..file.len() {
-            assert!(matches!(unpack(&file[..length], None, 100), Err(Unreadable::Invalid(_))), "{length}");
+            assert!(matches!(unpack(&file[..length], None, 100), Err(UnpackError::Invalid(_))), "{length}");
             assert!(streamed(&file[..length]).unwrap_err().to_string().contains("incomplete"), "{length}");
         }
         let bomb = gzip(&vec![b'0'; 1 << 20]).repeat(1_000);
-        assert!(matches!(unpack(&bomb, None, 1 << 20), Err(Unreadable::TooLarge(_))));
+        assert!(matches!(unpack(&bomb, None, 1 << 20), Err(UnpackError::TooLarge(_))));
         assert!(streamed(&bomb).unwrap_err().to_string().contains("more than 200 times"));
     }
 }

@@ -269,9 +269,9 @@ mod tests {
     }
 
     /// A reader that returns one byte per call.
-    struct Trickle<'a>(&'a [u8]);
+    struct OneByteReader<'a>(&'a [u8]);
 
-    impl Read for Trickle<'_> {
+    impl Read for OneByteReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let count = buffer.len().min(self.0.len()).min(1);
             self.0.read(&mut buffer[..count])
@@ -289,7 +289,7 @@ mod tests {
         ] {
             assert_eq!(decode(&bytes.clone().into(), None).as_deref(), Ok(TEXT.as_bytes()));
             let mut read = Vec::new();
-            DecodingReader::new(Trickle(&bytes)).read_to_end(&mut read).unwrap();
+            DecodingReader::new(OneByteReader(&bytes)).read_to_end(&mut read).unwrap();
             assert_eq!(read, TEXT.as_bytes());
         }
         // Without a mark, UTF-16 is recognised only in a whole document.
@@ -310,7 +310,10 @@ mod tests {
             let mut whole = String::new();
             DecodingReader::new(bytes).declared(declared).read_to_string(&mut whole).unwrap();
             let mut trickled = String::new();
-            DecodingReader::new(Trickle(bytes)).declared(declared).read_to_string(&mut trickled).unwrap();
+            DecodingReader::new(OneByteReader(bytes))
+                .declared(declared)
+                .read_to_string(&mut trickled)
+                .unwrap();
             assert_eq!(whole, trickled);
             whole
         };

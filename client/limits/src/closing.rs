@@ -103,16 +103,16 @@ impl Disconnect {
 
 /// Tells silent connections when their listener has at most a tenth of its connections left.
 #[derive(Clone, Debug)]
-pub struct Crowding {
+pub struct ConnectionPressure {
     slots: Arc<Semaphore>,
     max: usize,
     crowded: Arc<Notify>,
 }
 
-impl Crowding {
+impl ConnectionPressure {
     /// `slots` has a permit for each further connection, and `max` of them while none is open.
     pub fn new(slots: Arc<Semaphore>, max: usize) -> Self {
-        Crowding { slots, max, crowded: Arc::default() }
+        ConnectionPressure { slots, max, crowded: Arc::default() }
     }
 
     fn is_crowded(&self) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! An owner gets more only if it leaves as much free as it already holds, or a tenth of the table. So the owner that
 //! holds most is refused first, and nobody is refused while a tenth stays free. For example, one owner can take 900 of
-//! 1 000 places. A second owner can then take 50, and a third 25.
+//! 1 000 entries. A second owner can then take 50, and a third 25.
 
 use crate::{ClientName, Owner};
 use parking_lot::Mutex;
@@ -117,7 +117,7 @@ mod tests {
         Arc::new(ClientName::of_address(address.into()))
     }
 
-    /// Takes one place after the other until the owner is refused.
+    /// Takes one entry after the other until the owner is refused.
     fn fill(table: &FairTable, owner: &Arc<ClientName>) -> Holding {
         let mut holding = table.hold(owner, 0);
         while table.has_room(owner, 1) {

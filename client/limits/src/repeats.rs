@@ -1,21 +1,21 @@
-//! Bounds how often one request may ask for costly work on the same thing.
+//! Bounds how often one request may ask for costly work on the same resource.
 
 use std::collections::BTreeMap;
 
-/// Clients name a thing once, or by mistake a few times.
+/// Clients name a resource once, or by mistake a few times.
 const TIMES_MAX: usize = 16;
 
-/// The things that a request has named so far.
+/// Counts how often a request has named each resource.
 #[derive(Debug)]
-pub struct Repeats<K>(BTreeMap<K, usize>);
+pub struct RepeatLimit<K>(BTreeMap<K, usize>);
 
-impl<K> Default for Repeats<K> {
+impl<K> Default for RepeatLimit<K> {
     fn default() -> Self {
-        Repeats(BTreeMap::new())
+        RepeatLimit(BTreeMap::new())
     }
 }
 
-impl<K: Ord> Repeats<K> {
+impl<K: Ord> RepeatLimit<K> {
     /// Counts one mention, and returns the reason for refusing it if there were too many.
     pub fn count(&mut self, key: K) -> Result<(), String> {
         let times = self.0.entry(key).or_default();

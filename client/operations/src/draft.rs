@@ -7,7 +7,7 @@ use strandline_client::{Header, Record};
 
 /// A record before it is handed to a producer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Draft {
+pub struct RecordDraft {
     /// Name of the topic.
     pub topic: Arc<str>,
     /// The partition, unless the producer chooses it.
@@ -24,11 +24,11 @@ pub struct Draft {
     pub timestamp_ms: Option<i64>,
 }
 
-impl Draft {
+impl RecordDraft {
     /// Creates an empty record for a topic.
     pub fn to(topic: impl Into<Arc<str>>) -> Self {
         let topic = topic.into();
-        Draft {
+        RecordDraft {
             topic,
             partition: None,
             key: None,
@@ -49,12 +49,12 @@ impl Draft {
 
     /// Sets the key.
     pub fn key(self, key: impl Into<Bytes>) -> Self {
-        Draft { key: Some(key.into()), ..self }
+        RecordDraft { key: Some(key.into()), ..self }
     }
 
     /// Sets the value.
     pub fn value(self, value: impl Into<Bytes>) -> Self {
-        Draft { value: Some(value.into()), ..self }
+        RecordDraft { value: Some(value.into()), ..self }
     }
 
     /// Adds a header with a value.
@@ -70,17 +70,17 @@ impl Draft {
 
     /// Sets the partition.
     pub fn partition(self, partition: i32) -> Self {
-        Draft { partition: Some(partition), ..self }
+        RecordDraft { partition: Some(partition), ..self }
     }
 
     /// Sets the timestamp.
     pub fn timestamp_ms(self, timestamp_ms: i64) -> Self {
-        Draft { timestamp_ms: Some(timestamp_ms), ..self }
+        RecordDraft { timestamp_ms: Some(timestamp_ms), ..self }
     }
 }
 
-impl From<Draft> for Record {
-    fn from(draft: Draft) -> Record {
+impl From<RecordDraft> for Record {
+    fn from(draft: RecordDraft) -> Record {
         let record = Record::to(draft.topic);
         let record = draft.partition.into_iter().fold(record, Record::partition);
         let record = draft.key.into_iter().fold(record, |record, key| record.key(key));

@@ -11,5 +11,5 @@ pub mod preview;
 pub mod queues;
 
 pub use access_rule::AccessRule;
-pub use draft::Draft;
+pub use draft::RecordDraft;
 pub use error::{OperationCause, OperationError};

@@ -12,7 +12,7 @@
 //! * A super user without credentials in the metadata logs in with the password in
 //!   `super.user.password.file`, so that the first administrator can add the others.
 
-use super::{Access, Credentials, Door, Identity, LoginError, Secret};
+use super::{Access, Credentials, Identity, LoginError, Protocol, Secret};
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use rand::Rng;
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::access::scram;
 use strandline_limits::{
-    Affected, Bottleneck, Bottlenecks, ClientName, FairPermit, FairSemaphore, Limit, Owner, QueueFull,
+    AffectedClients, Bottleneck, Bottlenecks, ClientName, FairPermit, FairSemaphore, Limit, Owner, QueueFull,
 };
 use strandline_metadata::access::{CLUSTER_SECRET, MAX_ACCESS_NAME_BYTES, is_reserved};
 use strandline_metadata::{Image, ScramCredential, ScramMechanism, UserCredentials};
@@ -58,7 +58,7 @@ type Digest = [u8; 32];
 #[derive(Clone, Copy, Debug)]
 struct Failures {
     count: u32,
-    /// Those in the same second as the last one.
+    /// Failures in the same second as the last one.
     in_second: u32,
     last_ms: u64,
 }
@@ -66,12 +66,12 @@ struct Failures {
 pub struct Logins {
     /// Key of the digests by which successful logins are recognised. It never leaves this process.
     key: hmac::Key,
-    /// The credentials that proved the passwords of successful logins.
-    remembered: Mutex<BTreeMap<Digest, Proven>>,
+    /// The credentials that matched the passwords of successful logins.
+    remembered: Mutex<BTreeMap<Digest, MatchedCredential>>,
     /// The turns to verify a password, by address.
     turns: FairSemaphore<Arc<str>>,
     bottlenecks: Bottlenecks,
-    /// When the last successful look for the newest metadata began.
+    /// Start of the last successful read of the newest metadata.
     looked_at: tokio::sync::Mutex<Option<Instant>>,
     failures: Mutex<BTreeMap<Arc<str>, Failures>>,
     /// For super users without credentials in the metadata.
@@ -92,14 +92,14 @@ impl std::fmt::Debug for Logins {
     }
 }
 
-/// The credential that proved a password.
+/// The stored credential that a password has matched.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proven {
+pub struct MatchedCredential {
     pub mechanism: ScramMechanism,
     pub credential: ScramCredential,
 }
 
-impl Proven {
+impl MatchedCredential {
     /// Whether the user still has this credential.
     fn is_among(&self, credentials: &UserCredentials) -> bool {
         credentials.get(&self.mechanism) == Some(&self.credential)
@@ -147,18 +147,18 @@ impl Logins {
         context.sign().as_ref().try_into().expect("the hash has 32 bytes")
     }
 
-    /// Returns what proved this password before, if the user still has that credential.
-    fn remembered(&self, digest: &Digest, credentials: &UserCredentials) -> Option<Proven> {
-        self.remembered.lock().get(digest).filter(|proven| proven.is_among(credentials)).cloned()
+    /// Returns the credential that matched this password before, if the user still has that credential.
+    fn remembered(&self, digest: &Digest, credentials: &UserCredentials) -> Option<MatchedCredential> {
+        self.remembered.lock().get(digest).filter(|matched| matched.is_among(credentials)).cloned()
     }
 
-    fn remember(&self, digest: Digest, proven: Proven) {
+    fn remember(&self, digest: Digest, matched: MatchedCredential) {
         let mut remembered = self.remembered.lock();
         if remembered.len() >= MAX_REMEMBERED {
             // Digests are in random order, so this forgets some login.
             remembered.pop_first();
         }
-        remembered.insert(digest, proven);
+        remembered.insert(digest, matched);
     }
 
     /// Waits until a login from `host` may verify its password.
@@ -178,7 +178,7 @@ impl Logins {
     fn bottleneck(&self) -> Bottleneck {
         let largest = self.turns.largest_owner().map(ClientName::of_address);
         let owner = largest.map_or(Owner::Unknown, Owner::Client);
-        Bottleneck { limit: Limit::Logins, owner, affected: Affected::Node }
+        Bottleneck { limit: Limit::Logins, owner, affected: AffectedClients::Node }
     }
 
     /// Notes a failure, and returns the delay of its response.
@@ -222,38 +222,40 @@ impl Access {
     /// Verifies credentials that arrive with a call, or in SASL PLAIN or OAUTHBEARER. Successes are
     /// remembered, failures are delayed and audited.
     pub async fn log_in(&self, credentials: Credentials, host: &str) -> Result<Identity, LoginError> {
-        self.log_in_at(credentials, host, Door::default()).await
+        self.log_in_over(credentials, host, Protocol::default()).await
     }
 
-    /// Like [`Access::log_in`], by another protocol than gRPC.
-    pub async fn log_in_at(
+    /// Like [`Access::log_in`], over another protocol than gRPC.
+    pub async fn log_in_over(
         &self,
         credentials: Credentials,
         host: &str,
-        door: Door,
+        protocol: Protocol,
     ) -> Result<Identity, LoginError> {
-        self.prove(credentials, host, door).await.map(|(identity, _)| identity)
+        self.verify_credentials(credentials, host, protocol).await.map(|(identity, _)| identity)
     }
 
-    /// Like [`Access::log_in_at`], and returns what [`Access::is_current`] needs to notice that the password
+    /// Like [`Access::log_in_over`], and returns what [`Access::is_current`] needs to notice that the password
     /// has changed.
-    pub async fn prove(
+    pub async fn verify_credentials(
         &self,
         credentials: Credentials,
         host: &str,
-        door: Door,
-    ) -> Result<(Identity, Option<Proven>), LoginError> {
+        protocol: Protocol,
+    ) -> Result<(Identity, Option<MatchedCredential>), LoginError> {
         match credentials {
             Credentials::Password { user, password } => {
-                let claimed = Identity::user(&user, host).at(door);
+                let claimed = Identity::user(&user, host).with_protocol(protocol);
                 match self.verify_password(&claimed.host, &user, password).await {
-                    Ok(proven) => Ok((claimed, Some(proven))),
+                    Ok(matched) => Ok((claimed, Some(matched))),
                     Err(error) => Err(self.refuse(&claimed, error).await),
                 }
             }
             Credentials::Token(token) => match self.verify_token(&token, host).await {
-                Ok(identity) => Ok((identity.at(door), None)),
-                Err(error) => Err(self.refuse(&Identity::anonymous(host).at(door), error).await),
+                Ok(identity) => Ok((identity.with_protocol(protocol), None)),
+                Err(error) => {
+                    Err(self.refuse(&Identity::anonymous(host).with_protocol(protocol), error).await)
+                }
             },
         }
     }
@@ -273,15 +275,15 @@ impl Access {
         self.audit.login(who, None, self.clock.now_ms());
     }
 
-    /// Refuses a login whose address has failed too often. [`Access::prove`] does so automatically.
+    /// Refuses a login whose address has failed too often. [`Access::verify_credentials`] does so automatically.
     pub fn admit(&self, host: &str) -> Result<(), LoginError> {
         self.logins.admit(host, self.clock.now_ms())
     }
 
     /// Whether a user still has the password with which it logged in.
-    pub fn is_current(&self, user: &str, proven: &Proven) -> bool {
+    pub fn is_current(&self, user: &str, matched: &MatchedCredential) -> bool {
         let credentials = self.credentials_of(&self.metadata.image(), user);
-        credentials.is_some_and(|known| proven.is_among(&known))
+        credentials.is_some_and(|known| matched.is_among(&known))
     }
 
     /// A number that rises when users, rules or the first password of super users change.
@@ -308,32 +310,32 @@ impl Access {
         host: &Arc<str>,
         user: &str,
         password: Secret,
-    ) -> Result<Proven, LoginError> {
+    ) -> Result<MatchedCredential, LoginError> {
         if user.len() > MAX_ACCESS_NAME_BYTES || password.expose().len() > MAX_PASSWORD_BYTES {
             return Err(LoginError::Failed);
         }
         let digest = self.logins.digest(user, password.expose());
         let known = self.credentials_of(&self.metadata.image(), user);
-        if let Some(proven) = known.as_ref().and_then(|known| self.logins.remembered(&digest, known)) {
-            return Ok(proven);
+        if let Some(matched) = known.as_ref().and_then(|known| self.logins.remembered(&digest, known)) {
+            return Ok(matched);
         }
-        let mut proven = self.compare(host, user, &password, known.as_deref()).await?;
-        if proven.is_none() {
+        let mut matched = self.compare(host, user, &password, known.as_deref()).await?;
+        if matched.is_none() {
             if !self.read_newest().await {
                 return Err(not_newest());
             }
             let newest = self.credentials_of(&self.metadata.image(), user);
             if newest.is_some() && newest != known {
-                proven = self.compare(host, user, &password, newest.as_deref()).await?;
+                matched = self.compare(host, user, &password, newest.as_deref()).await?;
             }
         }
-        let proven = proven.ok_or(LoginError::Failed)?;
-        self.logins.remember(digest, proven.clone());
-        Ok(proven)
+        let matched = matched.ok_or(LoginError::Failed)?;
+        self.logins.remember(digest, matched.clone());
+        Ok(matched)
     }
 
-    /// Waits until this node has the newest metadata, at most for twice [`NEWEST_METADATA`]. Logins share the look
-    /// for it, which involves a majority of nodes: after a restart all clients log in at once.
+    /// Waits until this node has the newest metadata, at most for twice [`NEWEST_METADATA`]. Logins share that read,
+    /// which involves a majority of nodes: after a restart all clients log in at once.
     async fn read_newest(&self) -> bool {
         let arrived = Instant::now();
         // The read has its own time limit. Otherwise logins that have waited long would all give up theirs.
@@ -360,12 +362,12 @@ impl Access {
         user: &str,
         password: &Secret,
         known: Option<&UserCredentials>,
-    ) -> Result<Option<Proven>, LoginError> {
+    ) -> Result<Option<MatchedCredential>, LoginError> {
         let image = self.metadata.image();
         let candidates = ScramMechanism::ALL.map(|mechanism| {
             let credential = known.and_then(|known| known.get(&mechanism).cloned());
             let credential = credential.unwrap_or_else(|| self.made_up(&image, mechanism, user));
-            Proven { mechanism, credential }
+            MatchedCredential { mechanism, credential }
         });
         let turn = self.logins.turn(host).await?;
         self.admit(host)?;
@@ -373,10 +375,10 @@ impl Access {
         let verify = move || {
             // The comparison continues if the client does not wait for it.
             let _turn = turn;
-            let is_proven = |candidate: &Proven| {
+            let is_match = |candidate: &MatchedCredential| {
                 scram::verify_password(candidate.mechanism, password.expose(), &candidate.credential)
             };
-            candidates.into_iter().find(is_proven)
+            candidates.into_iter().find(is_match)
         };
         let compared = self.reads.run(verify).await;
         compared.ok_or_else(|| LoginError::Unavailable("this node is shutting down".to_owned()))
@@ -393,7 +395,7 @@ impl Access {
 
     /// Begins a SCRAM exchange for a user, who may not exist.
     pub async fn begin_scram(&self, mechanism: ScramMechanism, user: &str) -> Result<ScramLogin, LoginError> {
-        // Always, and not only for users that seem to be unknown: otherwise a new password would not count at
+        // Always, and not only for users that seem to be unknown: otherwise a new password would not take effect at
         // once, and the time of the response would tell which users exist.
         let if_wrong = match self.read_newest().await {
             true => LoginError::Failed,
@@ -487,21 +489,21 @@ mod tests {
     #[test]
     fn a_login_is_remembered_until_its_credential_changes() {
         let logins = Logins::new(&mut StdRng::seed_from_u64(1), Bottlenecks::default());
-        let of = |mechanism, salt: &[u8]| Proven {
+        let of = |mechanism, salt: &[u8]| MatchedCredential {
             mechanism,
             credential: scram::credential(mechanism, "secret", salt, 1),
         };
-        let user = |proven: [Proven; 2]| -> UserCredentials {
-            proven.map(|proven| (proven.mechanism, proven.credential)).into()
+        let user = |matched: [MatchedCredential; 2]| -> UserCredentials {
+            matched.map(|matched| (matched.mechanism, matched.credential)).into()
         };
         let one = ScramMechanism::Sha256;
         let other = ScramMechanism::Sha512;
         let digest = logins.digest("alice", "secret");
         assert_ne!(digest, logins.digest("alices", "ecret"));
-        let proven = of(other, b"1");
-        assert_eq!(logins.remembered(&digest, &user([of(one, b"1"), proven.clone()])), None);
-        logins.remember(digest, proven.clone());
-        assert_eq!(logins.remembered(&digest, &user([of(one, b"2"), proven.clone()])), Some(proven));
+        let matched = of(other, b"1");
+        assert_eq!(logins.remembered(&digest, &user([of(one, b"1"), matched.clone()])), None);
+        logins.remember(digest, matched.clone());
+        assert_eq!(logins.remembered(&digest, &user([of(one, b"2"), matched.clone()])), Some(matched));
         assert_eq!(logins.remembered(&digest, &user([of(one, b"1"), of(other, b"2")])), None);
     }
 

@@ -1,5 +1,5 @@
 //! Reads that may wait for the disk, on dedicated threads. The runtime's threads also send heartbeats, and
-//! a node that misses those is fenced, however healthy it is.
+//! a node that misses heartbeats is fenced, however healthy it is.
 //!
 //! Data in memory is read directly by the caller; everything else comes here. A read keeps nothing of the node alive
 //! but the log or store that it reads.
@@ -8,7 +8,7 @@
 
 use crate::env::pool::{Pool, Threads};
 use std::sync::Arc;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, Limit, Owner};
 use strandline_record::TopicId;
 use strandline_storage::worker::WorkerHost;
 
@@ -51,7 +51,7 @@ impl DiskReads {
         let describe = |_| Bottleneck {
             limit: Limit::DiskReads,
             owner: Owner::Unknown,
-            affected: Affected::Topic(name.clone()),
+            affected: AffectedClients::Topic(name.clone()),
         };
         self.0.run_recorded(&Some(topic), bottlenecks, describe, read).await
     }
@@ -71,13 +71,13 @@ mod tests {
     async fn reads_that_wait_for_the_disk_block_neither_the_runtime_nor_each_other() {
         let host = ThreadHost::new(Arc::new(|_, _| {}));
         let reads = Arc::new(DiskReads::new(&host));
-        let (disk, responses) = mpsc::channel::<()>();
-        let responses = Arc::new(Mutex::new(responses));
+        let (disk, completions) = mpsc::channel::<()>();
+        let completions = Arc::new(Mutex::new(completions));
         let stuck: Vec<_> = (0..READERS - 1)
             .map(|_| {
                 let reads = reads.clone();
-                let responses = responses.clone();
-                tokio::spawn(async move { reads.run(move || responses.lock().recv().is_ok()).await })
+                let completions = completions.clone();
+                tokio::spawn(async move { reads.run(move || completions.lock().recv().is_ok()).await })
             })
             .collect();
         // This runtime has one thread: a read on it would stop the clock.
@@ -107,7 +107,7 @@ mod tests {
         let of_consumer = reads.run_for_consumer(quiet, &name, &bottlenecks, || 1);
         let mut both = Box::pin(futures::future::join(of_consumer, reads.run(|| 2)));
         assert!(tokio::time::timeout(Duration::from_secs(2), &mut both).await.is_err());
-        assert_eq!(bottlenecks.recent()[0].bottleneck.affected, Affected::Topic(name.clone()));
+        assert_eq!(bottlenecks.recent()[0].bottleneck.affected, AffectedClients::Topic(name.clone()));
 
         host.run_all().unwrap();
         assert!(both.as_mut().now_or_never().is_none());

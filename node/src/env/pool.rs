@@ -123,19 +123,19 @@ impl<K: Ord + Clone + Send + 'static> Pool<K> {
         turn: FairPermit<K>,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
-        let (response, answered) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let name = self.name;
         self.push(Box::new(move || {
             let _turn = turn;
-            if response.is_closed() {
+            if result_tx.is_closed() {
                 return;
             }
             match catch_unwind(AssertUnwindSafe(job)) {
-                Ok(done) => drop(response.send(done)),
+                Ok(done) => drop(result_tx.send(done)),
                 Err(_) => tracing::error!(thread = name, "a job panicked; its request fails"),
             }
         }));
-        answered
+        result_rx
     }
 
     fn push(&self, job: Job) {
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
     use futures::FutureExt;
     use std::time::Duration;
-    use strandline_limits::{Affected, Limit, Owner};
+    use strandline_limits::{AffectedClients, Limit, Owner};
     use strandline_storage::worker::ManualHost;
 
     #[tokio::test(start_paused = true)]
@@ -172,7 +172,7 @@ mod tests {
         let describe = |largest: Option<Owner>| Bottleneck {
             limit: Limit::Compression,
             owner: largest.unwrap(),
-            affected: Affected::Node,
+            affected: AffectedClients::Node,
         };
         let mut job = Box::pin(pool.run_recorded(&modest, &bottlenecks, describe, || 7));
         assert!(tokio::time::timeout(Duration::from_secs(2), &mut job).await.is_err());

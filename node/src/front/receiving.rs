@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// Bytes of a request that do not count.
@@ -23,11 +23,11 @@ pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// The memory is counted in units of this many bytes, so that it fits a semaphore.
 const UNIT: usize = 4 << 10;
 /// Time for a request to arrive once it has begun. Every [`BYTES_PER_SECOND`] received extend it by one second.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND: usize = 256 << 10;
-/// The same for a request with room that others wait for.
-const HURRY: Duration = Duration::from_secs(3);
-const HURRIED_BYTES_PER_SECOND: usize = 1 << 20;
+/// The timeout for a request that holds memory for which others wait.
+const CONTENDED_TIMEOUT: Duration = Duration::from_secs(3);
+const CONTENDED_BYTES_PER_SECOND: usize = 1 << 20;
 
 fn extended(time: Duration, received: usize, bytes_per_second: usize) -> Duration {
     time + Duration::from_secs((received / bytes_per_second) as u64)
@@ -35,10 +35,10 @@ fn extended(time: Duration, received: usize, bytes_per_second: usize) -> Duratio
 
 /// The memory of a listener.
 #[derive(Clone, Debug)]
-pub struct Budget(Arc<Shared>);
+pub struct Budget(Arc<BudgetInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct BudgetInner {
     common: Arc<Semaphore>,
     /// Units of `common` that are free when nothing is being received.
     common_units: usize,
@@ -46,7 +46,7 @@ struct Shared {
     /// Most units that a client may hold and wait for, if it is to use the reserve.
     modest_units: usize,
     /// The clients that hold room or wait for it.
-    claims: Mutex<BTreeMap<Arc<ClientName>, Claim>>,
+    clients: Mutex<BTreeMap<Arc<ClientName>, ClientUsage>>,
     /// Number of requests that wait for room.
     waiting: watch::Sender<usize>,
     bottlenecks: Bottlenecks,
@@ -54,7 +54,7 @@ struct Shared {
 
 /// The units of all requests of one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Claim {
+struct ClientUsage {
     held: usize,
     awaited: usize,
 }
@@ -65,12 +65,12 @@ impl Budget {
         let units = (bytes / UNIT).clamp(1, u32::MAX as usize / 2);
         let reserve_units = units / 8;
         let common_units = units - reserve_units;
-        Budget(Arc::new(Shared {
+        Budget(Arc::new(BudgetInner {
             common: Arc::new(Semaphore::new(common_units)),
             common_units,
             reserve: Arc::new(Semaphore::new(reserve_units)),
             modest_units: reserve_units / 4,
-            claims: Mutex::default(),
+            clients: Mutex::default(),
             waiting: watch::Sender::default(),
             bottlenecks,
         }))
@@ -88,32 +88,32 @@ impl Budget {
     }
 
     /// The part of a client's request of which nothing has arrived.
-    pub fn part(&self, client: Arc<ClientName>) -> Held {
-        Held { budget: self.clone(), client, permits: Vec::new() }
+    pub fn part(&self, client: Arc<ClientName>) -> BudgetPart {
+        BudgetPart { budget: self.clone(), client, permits: Vec::new() }
     }
 
-    /// Changes the claim of a client, and returns the result.
-    fn change_claim(&self, client: &Arc<ClientName>, change: impl FnOnce(&mut Claim)) -> Claim {
-        let mut claims = self.0.claims.lock();
-        let claim = claims.entry(client.clone()).or_default();
-        change(claim);
-        let claim = *claim;
-        if claim == Claim::default() {
-            claims.remove(client);
+    /// Changes the usage of a client, and returns the result.
+    fn change_usage(&self, client: &Arc<ClientName>, change: impl FnOnce(&mut ClientUsage)) -> ClientUsage {
+        let mut clients = self.0.clients.lock();
+        let usage = clients.entry(client.clone()).or_default();
+        change(usage);
+        let usage = *usage;
+        if usage == ClientUsage::default() {
+            clients.remove(client);
         }
-        claim
+        usage
     }
 
-    /// Waits for units of the common memory, or for those of the reserve if the client is modest.
+    /// Waits for units of the common memory, or for those of the reserve if the client uses little memory.
     async fn acquire(&self, units: u32, is_modest: bool) -> OwnedSemaphorePermit {
-        let Shared { common, reserve, waiting, bottlenecks, .. } = &*self.0;
+        let BudgetInner { common, reserve, waiting, bottlenecks, .. } = &*self.0;
         if let Ok(permit) = common.clone().try_acquire_many_owned(units) {
             return permit;
         }
         if is_modest && let Ok(permit) = reserve.clone().try_acquire_many_owned(units) {
             return permit;
         }
-        let _waiting = Waiting::begin(waiting);
+        let _waiting = WaitGuard::begin(waiting);
         let either = async {
             tokio::select! {
                 biased;
@@ -128,56 +128,56 @@ impl Budget {
 
     /// Names the client that holds most.
     fn bottleneck(&self) -> Bottleneck {
-        let claims = self.0.claims.lock();
-        let largest = claims.iter().max_by_key(|(_, claim)| claim.held);
+        let clients = self.0.clients.lock();
+        let largest = clients.iter().max_by_key(|(_, usage)| usage.held);
         let owner = largest.map_or(Owner::Unknown, |(client, _)| Owner::Client(ClientName::clone(client)));
-        Bottleneck { limit: Limit::RequestMemory, owner, affected: Affected::Node }
+        Bottleneck { limit: Limit::RequestMemory, owner, affected: AffectedClients::Node }
     }
 }
 
 /// A request that waits for room.
-struct Waiting<'a>(&'a watch::Sender<usize>);
+struct WaitGuard<'a>(&'a watch::Sender<usize>);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitGuard<'a> {
     fn begin(all: &'a watch::Sender<usize>) -> Self {
         all.send_modify(|waiting| *waiting += 1);
-        Waiting(all)
+        WaitGuard(all)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.send_modify(|waiting| *waiting -= 1);
     }
 }
 
-/// Units that count as awaited in the claim of a client, until this is dropped.
+/// Units that count as awaited in the usage of a client, until this is dropped.
 struct AwaitedUnits<'a> {
-    part: &'a Held,
+    part: &'a BudgetPart,
     units: usize,
 }
 
 impl Drop for AwaitedUnits<'_> {
     fn drop(&mut self) {
-        self.part.budget.change_claim(&self.part.client, |claim| claim.awaited -= self.units);
+        self.part.budget.change_usage(&self.part.client, |usage| usage.awaited -= self.units);
     }
 }
 
 /// A part of the budget, returned when it is dropped.
 #[derive(Debug)]
-pub struct Held {
+pub struct BudgetPart {
     budget: Budget,
     client: Arc<ClientName>,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
-impl Drop for Held {
+impl Drop for BudgetPart {
     fn drop(&mut self) {
         self.shrink(0);
     }
 }
 
-impl Held {
+impl BudgetPart {
     /// Units for so many bytes. A request larger than the common memory gets all of that.
     fn units(&self, bytes: usize) -> usize {
         bytes.saturating_sub(FREE).div_ceil(UNIT).min(self.budget.0.common_units)
@@ -217,11 +217,11 @@ impl Held {
         if more == 0 || received <= FREE {
             return;
         }
-        let claim = self.budget.change_claim(&self.client, |claim| claim.awaited += more);
+        let usage = self.budget.change_usage(&self.client, |usage| usage.awaited += more);
         let awaited = AwaitedUnits { part: self, units: more };
-        let is_modest = claim.held + claim.awaited <= self.budget.0.modest_units;
+        let is_modest = usage.held + usage.awaited <= self.budget.0.modest_units;
         let permit = self.budget.acquire(more as u32, is_modest).await;
-        self.budget.change_claim(&self.client, |claim| claim.held += more);
+        self.budget.change_usage(&self.client, |usage| usage.held += more);
         drop(awaited);
         self.permits.push(permit);
     }
@@ -235,10 +235,12 @@ impl Held {
         received: usize,
     ) -> impl Future<Output = ()> + use<> {
         let last = extended(patience, received, BYTES_PER_SECOND).saturating_sub(waited);
-        let hurried = extended(HURRY, received, HURRIED_BYTES_PER_SECOND).saturating_sub(waited).min(last);
+        let contended = extended(CONTENDED_TIMEOUT, received, CONTENDED_BYTES_PER_SECOND)
+            .saturating_sub(waited)
+            .min(last);
         let waiting = (!self.is_empty()).then(|| self.budget.0.waiting.subscribe());
         async move {
-            tokio::time::sleep(hurried).await;
+            tokio::time::sleep(contended).await;
             let wanted = async {
                 match waiting {
                     Some(mut waiting) => drop(waiting.wait_for(|waiting| *waiting > 0).await),
@@ -246,15 +248,15 @@ impl Held {
                 }
             };
             // The end of the time, or of the wait for somebody who needs the room.
-            let _ = tokio::time::timeout(last - hurried, wanted).await;
+            let _ = tokio::time::timeout(last - contended, wanted).await;
         }
     }
 
-    /// Returns what is not needed for `bytes`.
+    /// Releases the memory that is not needed for `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
         let mut spare = self.held().saturating_sub(self.units(bytes));
         if spare > 0 {
-            self.budget.change_claim(&self.client, |claim| claim.held -= spare);
+            self.budget.change_usage(&self.client, |usage| usage.held -= spare);
         }
         for permit in &mut self.permits {
             let returned = spare.min(permit.num_permits());
@@ -280,14 +282,14 @@ mod tests {
         let small = budget.part(Arc::default());
         first.grow(FREE + 1, MIB).await;
         let began = Instant::now();
-        first.overdue(Duration::ZERO, PATIENCE, 2 * MIB).await;
-        assert_eq!(began.elapsed(), PATIENCE + 8 * SECOND, "nobody waits");
+        first.overdue(Duration::ZERO, RECEIVE_TIMEOUT, 2 * MIB).await;
+        assert_eq!(began.elapsed(), RECEIVE_TIMEOUT + 8 * SECOND, "nobody waits");
 
         let mut second = budget.part(Arc::default());
         let waits = tokio::time::timeout(10 * SECOND, second.grow(FREE + 1, MIB));
         let began = Instant::now();
-        let overdue = async |held: &Held, waited, received| {
-            held.overdue(waited, PATIENCE, received).await;
+        let overdue = async |held: &BudgetPart, waited, received| {
+            held.overdue(waited, RECEIVE_TIMEOUT, received).await;
             began.elapsed()
         };
         let (waited, new, old, fast, small) = tokio::join!(
@@ -298,7 +300,10 @@ mod tests {
             overdue(&small, Duration::ZERO, 0),
         );
         assert!(waited.is_err());
-        assert_eq!([new, old, fast, small], [HURRY, SECOND, HURRY + 5 * SECOND, PATIENCE]);
+        assert_eq!(
+            [new, old, fast, small],
+            [CONTENDED_TIMEOUT, SECOND, CONTENDED_TIMEOUT + 5 * SECOND, RECEIVE_TIMEOUT]
+        );
 
         // Somebody comes who needs the room at once.
         let began = Instant::now();
@@ -307,18 +312,18 @@ mod tests {
             second.grow(FREE + 1, MIB).await;
         };
         let gives_up = async {
-            first.overdue(Duration::ZERO, PATIENCE, 0).await;
+            first.overdue(Duration::ZERO, RECEIVE_TIMEOUT, 0).await;
             drop(first);
         };
         tokio::join!(waits, gives_up);
         assert_eq!(began.elapsed(), 7 * SECOND);
     }
 
-    fn part_of(budget: &Budget, client_id: &str) -> Held {
+    fn part_of(budget: &Budget, client_id: &str) -> BudgetPart {
         budget.part(Arc::new(ClientName { client_id: client_id.into(), ..ClientName::default() }))
     }
 
-    async fn gets_room(part: &mut Held, bytes: usize) -> bool {
+    async fn gets_room(part: &mut BudgetPart, bytes: usize) -> bool {
         tokio::time::timeout(2 * SECOND, part.grow(bytes, bytes)).await.is_ok()
     }
 
@@ -344,7 +349,7 @@ mod tests {
         assert_eq!(owners, [Owner::Client(ClientName::clone(parts[0].client()))]);
 
         drop((parts, modest));
-        assert!(budget.0.claims.lock().is_empty());
+        assert!(budget.0.clients.lock().is_empty());
         assert_eq!(
             budget.0.common.available_permits() + budget.0.reserve.available_permits(),
             32 * MIB / UNIT

@@ -1,9 +1,9 @@
 //! The limits that hold this node's clients back, in the form in which they are reported.
 
 use crate::context::Context;
-use crate::env::problems::CALM;
+use crate::env::problems::QUIET_PERIOD;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner, RecentBottleneck};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Limit, Owner, RecentBottleneck};
 use strandline_wire::health::REPORT_LIST_MAX;
 use strandline_wire::shell::word;
 use strandline_wire::v1;
@@ -30,7 +30,8 @@ pub fn log(context: &Context) {
     let recent = context.bottlenecks.recent();
     for limit in Limit::ALL.iter().filter(|limit| limit.is_shared()) {
         let key = format!("bottleneck:{}", limit.name());
-        let of_limit = recent.iter().filter(|it| it.bottleneck.limit == *limit && it.quiet_for < CALM);
+        let of_limit =
+            recent.iter().filter(|it| it.bottleneck.limit == *limit && it.quiet_for < QUIET_PERIOD);
         let severe = of_limit.filter(|it| it.impact.refused > 0 || it.impact.longest_wait >= LOGGED_WAIT);
         match severe.max_by_key(|it| (it.impact.refused, it.impact.longest_wait)) {
             Some(worst) => context.problems.set_unlisted(&key, log_line(&worst.bottleneck)),
@@ -41,10 +42,12 @@ pub fn log(context: &Context) {
 
 fn log_line(bottleneck: &Bottleneck) -> String {
     let clients = match &bottleneck.affected {
-        Affected::Node => "clients".to_owned(),
-        Affected::Topic(topic) => format!("clients of topic {}", word(topic)),
-        Affected::Partition(topic, partition) => format!("clients of partition {}-{partition}", word(topic)),
-        Affected::Group(group) => format!("clients of group {}", word(group)),
+        AffectedClients::Node => "clients".to_owned(),
+        AffectedClients::Topic(topic) => format!("clients of topic {}", word(topic)),
+        AffectedClients::Partition(topic, partition) => {
+            format!("clients of partition {}-{partition}", word(topic))
+        }
+        AffectedClients::Group(group) => format!("clients of group {}", word(group)),
     };
     let cause = match &bottleneck.owner {
         Owner::Client(ClientName { user, client_id, address }) => {
@@ -71,13 +74,13 @@ fn report(context: &Context, recent: RecentBottleneck) -> v1::Bottleneck {
         ..Default::default()
     };
     match affected {
-        Affected::Node => {}
-        Affected::Topic(topic) => report.topic = Some(topic.to_string()),
-        Affected::Partition(topic, partition) => {
+        AffectedClients::Node => {}
+        AffectedClients::Topic(topic) => report.topic = Some(topic.to_string()),
+        AffectedClients::Partition(topic, partition) => {
             report.topic = Some(topic.to_string());
             report.partition = Some(partition);
         }
-        Affected::Group(group) => report.group = Some(group.to_string()),
+        AffectedClients::Group(group) => report.group = Some(group.to_string()),
     }
     report
 }

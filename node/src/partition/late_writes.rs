@@ -1,9 +1,9 @@
 //! The report of batches that wait long for their acknowledgement, with the party that they wait for.
 
 use super::Partition;
-use super::leading::{Leading, Waiting};
+use super::leading::{LeaderState, PendingProduce};
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Impact, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Impact, Limit, Owner};
 use strandline_record::{Acks, BrokerId};
 
 /// A batch that has waited for this time is late.
@@ -32,13 +32,14 @@ impl ObservedWait {
 
 impl Partition {
     /// Reports the late batches of a leader. Call it at each tick.
-    pub(super) fn report_late_writes(&self, leading: &mut Leading, now_ms: u64) {
+    pub(super) fn report_late_writes(&self, leading: &mut LeaderState, now_ms: u64) {
         let mut for_journal = Impact::default();
         let mut for_followers = Impact::default();
-        for Waiting { end, observed, .. } in leading.waiting_all.iter_mut().chain(&mut leading.waiting_leader)
+        for PendingProduce { end, observed, .. } in
+            leading.waiting_all.iter_mut().chain(&mut leading.waiting_leader)
         {
-            let is_durable_here = leading.core.is_acknowledged(Acks::Leader, *end);
-            observed.observe(now_ms, if is_durable_here { &mut for_followers } else { &mut for_journal });
+            let is_durable_locally = leading.core.is_acknowledged(Acks::Leader, *end);
+            observed.observe(now_ms, if is_durable_locally { &mut for_followers } else { &mut for_journal });
         }
         if !for_journal.total_wait.is_zero() {
             // Without a backlog, the disk is slow by itself.
@@ -52,7 +53,7 @@ impl Partition {
     }
 
     /// Returns the follower that has been behind for longest, or one without which the ISR is too small.
-    fn awaited_follower(&self, leading: &Leading, now_ms: u64) -> Option<BrokerId> {
+    fn awaited_follower(&self, leading: &LeaderState, now_ms: u64) -> Option<BrokerId> {
         let isr = leading.core.committed_isr();
         let waits = leading.core.waits(now_ms).filter(|(id, waited_ms)| *waited_ms > 0 && isr.contains(id));
         if let Some((slowest, _)) = waits.max_by_key(|(_, waited_ms)| *waited_ms) {
@@ -63,7 +64,7 @@ impl Partition {
     }
 
     fn report_wait(&self, limit: Limit, owner: Owner, impact: Impact) {
-        let affected = Affected::Partition(self.topic.clone(), self.tp.partition.0);
+        let affected = AffectedClients::Partition(self.topic.clone(), self.tp.partition.0);
         self.context.bottlenecks.add(Bottleneck { limit, owner, affected }, impact);
     }
 }

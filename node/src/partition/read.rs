@@ -13,7 +13,7 @@ use crate::remote::{LOAD_WAIT, Load, Miss};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::ReadCheck;
-use strandline_limits::{Affected, Bottleneck, Limit, Part, Position, Reservation};
+use strandline_limits::{AffectedClients, Bottleneck, Limit, Position, ReadMemory, Reservation};
 use strandline_record::{AbortedTransaction, BatchHeader, BatchIter, Isolation, LeaderEpoch, Offset};
 use strandline_storage::{BatchesAndAborted, KnownProducer, PartitionLog, PinnedBatches, ReadError};
 use tokio::time::{Instant, timeout_at};
@@ -22,23 +22,23 @@ use tokio::time::{Instant, timeout_at};
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// Batches, and the aborted transactions that may have some of them.
-pub(super) enum Found {
+pub(super) enum BatchData {
     Memory(BatchesAndAborted),
     Pinned((PinnedBatches, Vec<AbortedTransaction>)),
 }
 
-impl Found {
+impl BatchData {
     fn size_in_bytes(&self) -> usize {
         match self {
-            Found::Memory((read, _)) => read.bytes.len(),
-            Found::Pinned((pinned, _)) => pinned.size_in_bytes(),
+            BatchData::Memory((read, _)) => read.bytes.len(),
+            BatchData::Pinned((pinned, _)) => pinned.size_in_bytes(),
         }
     }
 
     fn next_offset(&self) -> Offset {
         match self {
-            Found::Memory((read, _)) => read.next_offset,
-            Found::Pinned((pinned, _)) => pinned.offsets.end,
+            BatchData::Memory((read, _)) => read.next_offset,
+            BatchData::Pinned((pinned, _)) => pinned.offsets.end,
         }
     }
 }
@@ -141,14 +141,14 @@ impl Fetched {
         BatchIter::new(&self.batches).flatten().map(|(header, _)| header).chain(pinned)
     }
 
-    fn fill(&mut self, found: Found) {
+    fn fill(&mut self, found: BatchData) {
         self.next_offset = found.next_offset();
         let mut aborted = match found {
-            Found::Memory((read, aborted)) => {
+            BatchData::Memory((read, aborted)) => {
                 self.batches = read.bytes;
                 aborted
             }
-            Found::Pinned((pinned, aborted)) => {
+            BatchData::Pinned((pinned, aborted)) => {
                 self.pinned = Some(pinned);
                 aborted
             }
@@ -221,7 +221,7 @@ impl Partition {
             && (fetched.stable_end..visible_end).contains(&request.from);
         if is_held && fetched.diverging.is_none() {
             // A reader that waits because of a damaged range gets the reason.
-            self.log.exact_stable_end(visible_end).map_err(|error| self.read_error(error))?;
+            self.log.exact_last_stable_offset(visible_end).map_err(|error| self.read_error(error))?;
         }
         match check {
             _ if fetched.diverging.is_some() => return Ok(fetched),
@@ -264,16 +264,22 @@ impl Partition {
         self.prepare_append().await;
         let end = match isolation {
             Isolation::Uncommitted => Ok(self.stable_end_in_memory(high_watermark)),
-            Isolation::Committed if self.log.is_ready_to_append() => self.log.try_stable_end(high_watermark),
+            Isolation::Committed if self.log.is_ready_to_append() => {
+                self.log.try_last_stable_offset(high_watermark)
+            }
             // The load has failed, and the next attempt waits for the disk too.
-            Isolation::Committed => self.on_reader(move |log| log.try_stable_end(high_watermark)).await,
+            Isolation::Committed => {
+                self.on_reader(move |log| log.try_last_stable_offset(high_watermark)).await
+            }
         };
         end.map_err(|error| self.read_error(error))
     }
 
     /// Returns the stable end without waiting for the disk, or the local start if it is not in memory.
     fn stable_end_in_memory(&self, high_watermark: Offset) -> Offset {
-        self.log.stable_end_cached(high_watermark).unwrap_or_else(|| self.log.log_start().min(high_watermark))
+        self.log
+            .cached_last_stable_offset(high_watermark)
+            .unwrap_or_else(|| self.log.log_start().min(high_watermark))
     }
 
     /// Returns the offsets of this replica, and the stable end at their high watermark.
@@ -289,14 +295,14 @@ impl Partition {
         memory: &'m Reservation,
         bytes: usize,
         position: Position,
-    ) -> Part<'m> {
+    ) -> ReadMemory<'m> {
         if let Some(part) = memory.try_take(bytes, position) {
             return part;
         }
         let describe = || Bottleneck {
             limit: Limit::ResponseMemory,
             owner: self.context.responses.largest_holder(),
-            affected: Affected::Topic(self.topic().clone()),
+            affected: AffectedClients::Topic(self.topic().clone()),
         };
         Box::pin(self.context.bottlenecks.during(describe, memory.take(bytes, position))).await
     }
@@ -333,7 +339,7 @@ impl Partition {
                     }
                     let (mut found, tier) = self.read_stored(limited, upto).await?;
                     fetched.tier = tier;
-                    if let Found::Memory((read, _)) = &mut found
+                    if let BatchData::Memory((read, _)) = &mut found
                         && read.bytes.len() <= COPIED_BYTES_MAX
                     {
                         read.bytes = Bytes::copy_from_slice(&read.bytes);
@@ -401,7 +407,7 @@ impl Partition {
     }
 
     /// Returns `None` if the read needs a file or the bucket.
-    fn read_cache(&self, request: &ReadRequest, upto: Offset) -> Result<Option<Found>, ReadError> {
+    fn read_cache(&self, request: &ReadRequest, upto: Offset) -> Result<Option<BatchData>, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
         let read = || {
             if only_records {
@@ -416,11 +422,15 @@ impl Partition {
         };
         match found {
             Err(ReadError::OutOfRange { .. }) if self.is_remote(from) => Ok(None),
-            found => Ok(found?.map(Found::Memory)),
+            found => Ok(found?.map(BatchData::Memory)),
         }
     }
 
-    pub(super) async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
+    pub(super) async fn read_disk(
+        &self,
+        request: &ReadRequest,
+        upto: Offset,
+    ) -> Result<BatchData, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
         let request = *request;
         self.on_reader_for_consumer(move |log| {
@@ -437,8 +447,8 @@ impl Partition {
                 }
             };
             match isolation {
-                Isolation::Uncommitted => Ok(Found::Memory((read()?, Vec::new()))),
-                Isolation::Committed => log.read_with_aborted(read).map(Found::Memory),
+                Isolation::Uncommitted => Ok(BatchData::Memory((read()?, Vec::new()))),
+                Isolation::Committed => log.read_with_aborted(read).map(BatchData::Memory),
             }
         })
         .await
@@ -484,7 +494,7 @@ impl Partition {
         }
     }
 
-    /// Lists the idempotent producers that wrote to this replica. As in Kafka, followers answer too.
+    /// Lists the idempotent producers that wrote to this replica. As in Kafka, followers respond too.
     pub async fn producers(&self) -> Result<Vec<KnownProducer>, ServeError> {
         let known = self.on_reader(|log| log.producers(usize::MAX)).await;
         known.map_err(|error| self.read_error(error))
@@ -492,11 +502,11 @@ impl Partition {
 }
 
 /// Returns `None` if the request needs an ordinary read.
-fn read_pinned(log: &Arc<PartitionLog>, request: &ReadRequest, upto: Offset) -> Option<Found> {
+fn read_pinned(log: &Arc<PartitionLog>, request: &ReadRequest, upto: Offset) -> Option<BatchData> {
     let read = || log.read_pinned(request.from, request.max_bytes, request.min_one_batch, upto);
     match request.isolation {
-        Isolation::Uncommitted => Some(Found::Pinned((read()?, Vec::new()))),
-        Isolation::Committed => log.read_pinned_with_aborted(read).map(Found::Pinned),
+        Isolation::Uncommitted => Some(BatchData::Pinned((read()?, Vec::new()))),
+        Isolation::Committed => log.read_pinned_with_aborted(read).map(BatchData::Pinned),
     }
 }
 

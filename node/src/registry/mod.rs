@@ -1,5 +1,5 @@
-//! The schema registry of one node. The state is part of the metadata, and `apply`
-//! has the last word on every change. This module parses, compares, checks rights and proposes.
+//! The schema registry of one node. The state is part of the metadata, and `apply` makes the final decision on every
+//! change. This module parses, compares, checks permissions and proposes.
 //!
 //! * `read`, `list`: requests that change nothing; `register`, `alter`: those that do
 //! * `candidate`: a schema from a request, and the versions that equal it
@@ -7,7 +7,7 @@
 //! * `stored`: texts and references of stored schemas, and the cache of parsed ones
 //! * `settings`, `contract`: settings of scopes; metadata and rule sets
 //! * `pending`: the memory of requests, by client
-//! * `rights`, `error`
+//! * `permissions`, `error`
 //!
 //! Invariant: a response comes from an image that has every change acknowledged before the request began. The
 //! exceptions are reads that can only miss a permanent deletion; `read` describes them.
@@ -21,9 +21,9 @@ mod contract;
 mod error;
 mod list;
 mod pending;
+mod permissions;
 mod read;
 mod register;
-mod rights;
 mod settings;
 mod stored;
 
@@ -31,7 +31,7 @@ pub use alter::{ScopeEdit, ScopeView};
 pub use candidate::{Content, Reference};
 pub use contract::{stored_metadata, stored_rule_set};
 pub use error::{Code, RegistryError};
-pub use list::{Deleted, ListRequest, Rows, Selection};
+pub use list::{DeletedFilter, ListRequest, Rows, Selection};
 pub use read::{Entry, ReadRequest, Selector};
 pub use register::Registration;
 pub use settings::key;
@@ -43,11 +43,11 @@ use crate::env::clock::Clock;
 use crate::env::metadata::{Metadata, PROPOSE_DEADLINE};
 use crate::env::pool::{Pool, Threads};
 use crate::error::ServeError;
-use pending::{Admitted, PendingBytes};
+use pending::{PendingBytes, PendingRequest};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, Limit, Owner};
 use strandline_metadata::registry::Subject;
 use strandline_metadata::version::SCHEMA_REGISTRY_SINCE;
 use strandline_metadata::{Command, Delta, Image, Rejection, Response, machine};
@@ -161,7 +161,7 @@ pub struct Call<'a> {
     pub name: &'a str,
 }
 
-/// The surroundings of blocking work. It has nothing that keeps the node alive.
+/// The context of blocking work. It holds nothing that keeps the node alive.
 struct Job {
     image: Arc<Image>,
     parsed: Arc<stored::Cache>,
@@ -169,9 +169,9 @@ struct Job {
 }
 
 /// Tells a [`Job`] when its caller has stopped waiting.
-struct Waiting(Arc<AtomicBool>);
+struct CancelGuard(Arc<AtomicBool>);
 
-impl Drop for Waiting {
+impl Drop for CancelGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -185,7 +185,7 @@ impl Job {
 }
 
 fn bottleneck(owner: Owner) -> Bottleneck {
-    Bottleneck { limit: Limit::Schemas, owner, affected: Affected::Node }
+    Bottleneck { limit: Limit::Schemas, owner, affected: AffectedClients::Node }
 }
 
 fn too_slow() -> RegistryError {
@@ -212,7 +212,7 @@ impl<'a> Call<'a> {
     }
 
     /// Reserves memory for a request with a schema of this size.
-    fn admit(&self, bytes: usize) -> Result<Admitted<'a>, RegistryError> {
+    fn admit(&self, bytes: usize) -> Result<PendingRequest<'a>, RegistryError> {
         let registry = self.registry;
         let bytes = bytes.clamp(REQUEST_BYTES, PENDING_BYTES);
         let Some(admitted) = registry.pending.admit(&self.client, bytes) else {
@@ -230,7 +230,7 @@ impl<'a> Call<'a> {
     ) -> Result<T, RegistryError> {
         let registry = self.registry;
         let workers = registry.workers.get_or_init(|| Pool::new(&*self.registry.env.workers(), WORKERS));
-        let waiting = Waiting(Arc::default());
+        let waiting = CancelGuard(Arc::default());
         let job = Job { image: image.clone(), parsed: registry.parsed.clone(), abandoned: waiting.0.clone() };
         let describe = |largest: Option<Owner>| bottleneck(largest.unwrap_or(Owner::Unknown));
         let running = workers.run_recorded(&self.client, &registry.bottlenecks, describe, move || work(&job));

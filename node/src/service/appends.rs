@@ -1,4 +1,4 @@
-//! The way of a produce request from its front to the logs.
+//! The path of a produce request from its front to the logs.
 //!
 //! ```text
 //! enlist ──────────────▶ admit ─────────────▶ append ───▶ drop ───▶ wait for the flush and the followers
@@ -7,13 +7,13 @@
 //! ```
 
 use super::Service;
-use crate::context::journal_room::{Lane, Room};
+use crate::context::journal_room::{RoomReservation, WriteClass};
 use crate::error::ServeError;
 use crate::partition::{Acks, Completion, Enlistment, ProduceCall, ProduceScope, TransactionFlow};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Limit, Owner};
 use strandline_record::{LeaderEpoch, TopicPartition};
 
 const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,9 +26,9 @@ impl Service {
         client: ClientName,
         bytes: usize,
         first: Option<TopicPartition>,
-    ) -> Room {
+    ) -> RoomReservation {
         let context = self.context();
-        let mut room = context.journal_room.ask(Lane::of_request(bytes), Owner::Client(client), bytes);
+        let mut room = context.journal_room.ask(WriteClass::of_request(bytes), Owner::Client(client), bytes);
         let describe = || {
             let owner = context.journal_room.largest_owner().unwrap_or(Owner::Unknown);
             Bottleneck { limit: Limit::Journal, owner, affected: self.affected_topic(first) }
@@ -42,10 +42,10 @@ impl Service {
         self.context().now_ms() + timeout.min(MAX_PRODUCE_TIMEOUT).as_millis() as u64
     }
 
-    fn affected_topic(&self, tp: Option<TopicPartition>) -> Affected {
+    fn affected_topic(&self, tp: Option<TopicPartition>) -> AffectedClients {
         let image = self.context().image();
         let topic = tp.and_then(|tp| image.topics.get(&tp.topic));
-        topic.map_or(Affected::Node, |topic| Affected::Topic(topic.name.clone()))
+        topic.map_or(AffectedClients::Node, |topic| AffectedClients::Topic(topic.name.clone()))
     }
 }
 
@@ -131,7 +131,7 @@ impl<'a> Appends<'a> {
         client: ClientName,
         bytes: usize,
         first: Option<TopicPartition>,
-    ) -> Result<Room, ServeError> {
+    ) -> Result<RoomReservation, ServeError> {
         if self.acks != Acks::None {
             self.count_unanswered(&client, first)?;
         }
@@ -190,7 +190,7 @@ impl<'a> Appends<'a> {
                     &mut self.scope,
                     completion
                 ));
-                strandline_limits::aside::on_demand(append).await
+                strandline_limits::offload::on_demand(append).await
             }
             Err(error) => Some(refuse(completion, error)),
         }

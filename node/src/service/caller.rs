@@ -1,15 +1,15 @@
-//! The client of a request: its rights, its lines in the audit log, and its quota.
+//! The client of a request: its permissions, its lines in the audit log, and its quota.
 
 use super::{Overdraft, Service};
-use crate::access::quota::{self, Traffic, Turn};
-use crate::access::{Asked, Identity, Resource, Rights};
+use crate::access::quota::{self, QuotaDelay, Traffic};
+use crate::access::{Identity, Permissions, RequestDetails, Resource};
 use crate::context::Context;
-use crate::context::meters::Requests;
+use crate::context::meters::RequestMeters;
 use crate::error::ServeError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, ClientName, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Owner};
 use strandline_metadata::{AclOperation, Command, Image, ResourceType, Topic};
 use strandline_record::TopicId;
 
@@ -20,12 +20,12 @@ const REPORTED_TOPICS: usize = 16;
 #[derive(Clone)]
 pub struct Caller {
     pub service: Arc<Service>,
-    pub rights: Arc<Rights>,
+    pub permissions: Arc<Permissions>,
     /// Name that the client gives itself.
     pub client_id: Arc<str>,
     /// Name of the request in its protocol, for the audit log.
     pub request: &'static str,
-    /// The rights that the manual lists for the request, if it does. Debug builds assert that no other is checked.
+    /// The permissions that the manual lists for the request, if it does. Debug builds assert that no other is checked.
     pub documented: Option<&'static [(AclOperation, ResourceType)]>,
 }
 
@@ -42,7 +42,7 @@ impl Caller {
     }
 
     pub fn identity(&self) -> &Identity {
-        self.rights.identity()
+        self.permissions.identity()
     }
 
     /// Returns the name under which the client's use of shared resources is counted. It copies no text.
@@ -55,22 +55,22 @@ impl Caller {
         }
     }
 
-    /// Whether the client has a right. Nothing is audited, so this is for filtering lists.
+    /// Whether the client has a permission. Nothing is audited, so this is for filtering lists.
     pub fn sees(&self, operation: AclOperation, resource: Resource<'_>) -> bool {
         debug_assert!(
-            self.documented.is_none_or(|rights| rights.contains(&(operation, resource.kind()))),
+            self.documented.is_none_or(|permissions| permissions.contains(&(operation, resource.kind()))),
             "{} checks {operation:?} on {resource:?}, which its row does not list",
             self.request
         );
         self.context().access.sees(self.identity(), operation, resource)
     }
 
-    /// Checks a right and writes the audit line. The error names the missing right.
+    /// Checks a permission and writes the audit line. The error names the missing permission.
     pub fn may(&self, operation: AclOperation, resource: Resource<'_>) -> Result<(), ServeError> {
         self.may_for(operation, resource, "")
     }
 
-    /// Like [`Caller::may`]. `change` tells the audit log what a right on the cluster is used for.
+    /// Like [`Caller::may`]. `change` tells the audit log what a permission on the cluster is used for.
     pub(super) fn may_for(
         &self,
         operation: AclOperation,
@@ -81,7 +81,7 @@ impl Caller {
         let allowed = self.sees(operation, resource);
         self.context().access.audit(
             who,
-            Asked { request: self.request, change },
+            RequestDetails { request: self.request, change },
             operation,
             resource,
             allowed,
@@ -89,7 +89,7 @@ impl Caller {
         if allowed { Ok(()) } else { Err(self.context().access.denial(who, operation, resource)) }
     }
 
-    /// Finds a topic in `image` and checks a right on it.
+    /// Finds a topic in `image` and checks a permission on it.
     pub fn topic<'i>(
         &self,
         image: &'i Image,
@@ -111,10 +111,10 @@ impl Caller {
 
     /// Writes the audit line of a change that the client has made in a group without a command of its own.
     pub(super) fn audit_group_change(&self, group: &str, change: &str) {
-        let asked = Asked { request: self.request, change };
+        let details = RequestDetails { request: self.request, change };
         self.context().access.audit(
             self.identity(),
-            asked,
+            details,
             AclOperation::Alter,
             Resource::Group(group),
             true,
@@ -136,8 +136,8 @@ impl Caller {
     ) {
         if matches!(outcome, Ok(()) | Err(ServeError::ProposalUnknown(_))) {
             for change in changes {
-                let asked = Asked { request: self.request, change };
-                self.context().access.audit(self.identity(), asked, operation, resource, true);
+                let details = RequestDetails { request: self.request, change };
+                self.context().access.audit(self.identity(), details, operation, resource, true);
             }
         }
     }
@@ -160,11 +160,14 @@ impl Caller {
     }
 
     /// Like [`Caller::count`], but refuses the bytes of a client that is in debt for longer than `limit`.
-    pub fn admit(&self, traffic: Traffic, bytes: usize, limit: Duration) -> Result<Turn, ServeError> {
-        let Some(client) = self.quota_client().filter(|_| bytes > 0) else { return Ok(Turn::default()) };
+    pub fn admit(&self, traffic: Traffic, bytes: usize, limit: Duration) -> Result<QuotaDelay, ServeError> {
+        let Some(client) = self.quota_client().filter(|_| bytes > 0) else {
+            return Ok(QuotaDelay::default());
+        };
         let context = self.context();
-        let turn = context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
-        turn.map_err(ServeError::OverQuota)
+        let quota_delay =
+            context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
+        quota_delay.map_err(ServeError::OverQuota)
     }
 
     /// Records that the client's quota has delayed a request for these topics, or has refused it if `delay` is `None`.
@@ -182,7 +185,7 @@ impl Caller {
         let image = context.image();
         let topics: BTreeSet<TopicId> = topics.collect();
         for topic in topics.iter().filter_map(|id| image.topics.get(id)).take(REPORTED_TOPICS) {
-            let affected = Affected::Topic(topic.name.clone());
+            let affected = AffectedClients::Topic(topic.name.clone());
             let bottleneck =
                 Bottleneck { limit: traffic.limit(), owner: Owner::Client(self.name()), affected };
             match delay {
@@ -198,29 +201,30 @@ impl Caller {
         context.quotas.debt(&context.image(), traffic, client, context.now_ms())
     }
 
-    /// Counts the bytes of a write over gRPC, and waits for their turn. If that is more than `limit` away, the write is
-    /// refused; not at once, because clients repeat it at once. A write without acknowledgements would not be repeated,
-    /// so it has an `overdraft`, and proceeds after `limit` at the latest. `hurry` ends the wait, not the debt.
-    pub async fn turn_to_write(
+    /// Counts the bytes of a write over gRPC, and waits until the quota admits them. If the wait would exceed `limit`,
+    /// the write is refused; not at once, because clients repeat it at once. A write without acknowledgements would not
+    /// be repeated, so it has an `overdraft`, and proceeds after `limit` at the latest. `hurry` ends the wait, not the
+    /// debt.
+    pub async fn admit_write(
         &self,
         bytes: usize,
         limit: Duration,
         overdraft: Option<&mut Overdraft>,
         hurry: impl Future<Output = ()>,
-    ) -> Result<Turn, ServeError> {
-        let turn = match overdraft {
+    ) -> Result<QuotaDelay, ServeError> {
+        let quota_delay = match overdraft {
             None => self.admit(Traffic::Produced, bytes, limit),
             Some(overdraft) => match overdraft.admit(self, bytes) {
                 Err(_) => return overdraft.draw(self, bytes),
-                turn => turn,
+                quota_delay => quota_delay,
             },
         };
-        let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait.min(limit));
+        let wait = quota_delay.as_ref().map_or(limit / 2, |quota_delay| quota_delay.wait.min(limit));
         if !wait.is_zero() {
             self.service.grpc_meters(Traffic::Produced).throttle(wait);
             let _ = tokio::time::timeout(wait, hurry).await;
         }
-        turn
+        quota_delay
     }
 
     /// Waits until a gRPC client has paid for its earlier requests, at most for `limit`. Returns that time.
@@ -229,7 +233,7 @@ impl Caller {
     }
 
     /// Like [`Caller::paid`], for the protocol of these meters.
-    pub async fn paid_in(&self, meters: &Requests, traffic: Traffic, limit: Duration) -> Duration {
+    pub async fn paid_in(&self, meters: &RequestMeters, traffic: Traffic, limit: Duration) -> Duration {
         match self.quota_client().filter(|_| !self.context().image().quotas.is_empty()) {
             Some(client) => self.service.wait_for_quota(meters, traffic, client, limit).await,
             None => Duration::ZERO,
@@ -244,7 +248,7 @@ impl Caller {
 
 impl Service {
     /// The meters of the gRPC requests with this traffic.
-    pub fn grpc_meters(&self, traffic: Traffic) -> &Requests {
+    pub fn grpc_meters(&self, traffic: Traffic) -> &RequestMeters {
         match traffic {
             Traffic::Produced => &self.context().meters.grpc.produce,
             Traffic::Consumed => &self.context().meters.grpc.fetch,
@@ -254,7 +258,7 @@ impl Service {
     /// Like [`Caller::paid_in`], for any client. Kafka's Produce and Fetch are throttled after the response.
     pub async fn wait_for_quota(
         &self,
-        meters: &Requests,
+        meters: &RequestMeters,
         traffic: Traffic,
         client: quota::Client<'_>,
         limit: Duration,

@@ -14,7 +14,7 @@ const DEFAULT_MINUTES: u32 = 15;
 const MOST_MINUTES: u32 = 120;
 /// Time for which the status waits to learn whether a demonstration runs elsewhere. It is short, so that the
 /// last figures are shown during an outage.
-const LOOK: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to start or change the demonstration. Absent members remain unchanged, or have their default.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -110,7 +110,7 @@ impl Control {
         let mut elsewhere = None;
         let mut elsewhere_unknown = false;
         if state == State::Stopped {
-            match tokio::time::timeout(LOOK, lease::holder(client)).await {
+            match tokio::time::timeout(LOOKUP_TIMEOUT, lease::holder(client)).await {
                 Ok(Ok(holder)) => elsewhere = holder,
                 Ok(Err(error)) if !error.is_retriable() => return Err(error),
                 Ok(Err(_)) | Err(_) => elsewhere_unknown = true,

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!  dashboard ─► /v1/demo of any gateway ─► Forwarder ─► DemoHost ─► Control
-//!               logins, rights, admission
+//!               logins, permissions, admission
 //! ```
 
 use crate::control::{Control, DemoRequest, Status};
-use crate::http::{apply, stop_here};
+use crate::http::{apply, stop_local};
 use axum::extract::State;
 use axum::http::Method;
 use axum::response::Response;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use strandline_client::Client;
 use strandline_gateway::http::problem::Problem;
 
-/// A gateway's way to a [`DemoHost`].
+/// Forwards a gateway's requests to a [`DemoHost`].
 pub trait Forwarder: Debug + Send + Sync {
     /// Sends a request to [`DemoHost::router`], and returns its response. Fails if there is none.
     fn forward(&self, method: Method, body: Bytes) -> BoxFuture<'_, Result<Response, Problem>>;
@@ -60,5 +60,5 @@ async fn put(State(host): State<DemoHost>, body: Bytes) -> Result<Json<Status>, 
 }
 
 async fn stop(State(host): State<DemoHost>) -> Result<Json<Status>, Problem> {
-    stop_here(&host.control, &host.client).await
+    stop_local(&host.control, &host.client).await
 }

@@ -24,7 +24,7 @@ const SOON: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Demonstration {
     control: Arc<Control>,
-    /// The way to the process that runs the demonstration in place of this gateway.
+    /// The connection to the process that runs the demonstration in place of this gateway.
     forwarder: Option<Arc<dyn Forwarder>>,
 }
 
@@ -141,7 +141,7 @@ async fn stop(
     if let Some(forwarder) = &demonstration.forwarder {
         return forwarder.forward(Method::DELETE, Bytes::new()).await;
     }
-    let status = stop_here(&demonstration.control, &app.own_client).await?;
+    let status = stop_local(&demonstration.control, &app.own_client).await?;
     Ok(status.into_response())
 }
 
@@ -152,15 +152,15 @@ pub(crate) async fn apply(
     request: &DemoRequest,
 ) -> Result<Json<Status>, Problem> {
     if !request.running {
-        return stop_here(control, client).await;
+        return stop_local(control, client).await;
     }
     control.run(client, request).await?;
     Ok(Json(control.status(client).await?))
 }
 
-pub(crate) async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
-    let was_here = control.stop().await;
-    if !was_here {
+pub(crate) async fn stop_local(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
+    let was_local = control.stop().await;
+    if !was_local {
         check_none_runs_elsewhere(client).await?;
     }
     Ok(Json(control.status(client).await?))

@@ -6,14 +6,14 @@
 //!  take:  describe group ─► a member owns the partition: held, by whom
 //!                        └► join ─► assigned: acquired ─► commit (by, rate, end)
 //!                                └► another member owns it: leave, held
-//!  hold:  the consumer sends heartbeats; without the partition for LOST: the lease is lost
+//!  hold:  the consumer sends heartbeats; without the partition for LOSS_TIMEOUT: the lease is lost
 //! ```
 //!
 //! A process that dies remains a member until its session expires, and nobody else can start meanwhile. A
-//! process that was suspended for longer may continue for up to [`LOST`] alongside its successor: then two
+//! process that was suspended for longer may continue for up to [`LOSS_TIMEOUT`] alongside its successor: then two
 //! streams of payments run for a moment, which is harmless.
 
-use super::Running;
+use super::DemoContext;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) const NAME: &str = "demo.lease";
 const SESSION: Duration = Duration::from_secs(10);
 /// How long a holder continues without its partition. Covers a rebalance, and the failover of the
 /// coordinator.
-const LOST: Duration = Duration::from_secs(15);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for joining the group and learning the owner.
 const JOIN: Duration = Duration::from_secs(20);
 const LEAVE: Duration = Duration::from_secs(3);
@@ -80,7 +80,7 @@ fn partition() -> TopicPartition {
 /// Describes the current holder.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// If the cluster does not respond.
 pub(super) async fn holder(client: &Client) -> Result<Option<Holder>, Error> {
     Ok(owner(client).await?.map(|(_, holder)| holder))
 }
@@ -167,13 +167,13 @@ impl Lease {
     }
 
     /// Holds the lease and keeps the description up to date. Returns when the lease is lost.
-    pub(super) async fn hold(&mut self, running: &Running) {
+    pub(super) async fn hold(&mut self, context: &DemoContext) {
         let mut held = Instant::now();
-        while held.elapsed() < LOST {
+        while held.elapsed() < LOSS_TIMEOUT {
             self.poll().await;
             if self.is_held() {
                 held = Instant::now();
-                self.announce(running.holder()).await;
+                self.announce(context.holder()).await;
             }
         }
     }

@@ -5,14 +5,14 @@
 //!  Pacer ─► Payments ─► producer ─► demo.payments ─┬─► demo.orders         2 to 4 members that come and go
 //!  (when)   (what)        │                        ├─► demo.notifications  slow at times, then catches up
 //!                         ▼                        └─► demo.analytics      polls at intervals, and replays
-//!                  Times, Rate, counts                      │
-//!                         └─────────► Report ◄──────────────┘ Ledger, Work
+//!                  durations, rates, counts                 │
+//!                         └─────────► Report ◄──────────────┘ ReadTracker, Work
 //! ```
 //!
 //! It uses the cluster only through the SDK. [`Demonstration`] adds it to a gateway, for the dashboard's
 //! button; `strandline dev` runs it for its nodes in a [`DemoHost`], and `strandline demo` runs it
-//! standalone. The schedule (`script`, `pace`), the payments (`payment`) and their processing (`work`,
-//! `ledger`) are pure; `produce`, `members`, `observe` and `lease` do the I/O.
+//! standalone. The schedule (`schedule`, `pace`), the payments (`payment`) and their processing (`work`,
+//! `read_tracker`) are pure; `produce`, `members`, `observe` and `lease` do the I/O.
 //!
 //! Invariants: a cluster runs one demonstration at a time (`lease`). Every payment that came due is counted
 //! as acknowledged, failed, unknown, behind or shed. Every task ends within `FINISH` after a stop. A group
@@ -23,15 +23,15 @@ mod control;
 mod host;
 mod http;
 mod lease;
-mod ledger;
 mod members;
 mod observe;
 mod pace;
 mod payment;
 mod produce;
+mod read_tracker;
 mod recent;
 mod report;
-mod script;
+mod schedule;
 mod topics;
 mod work;
 
@@ -99,11 +99,11 @@ pub enum StartError {
 
 /// A demonstration that is running or has ended.
 #[derive(Clone, Debug)]
-pub struct Demo(Arc<Running>);
+pub struct Demo(Arc<DemoContext>);
 
 /// State shared by the tasks of a demonstration.
 #[derive(Debug)]
-struct Running {
+struct DemoContext {
     client: Client,
     by: String,
     started: Instant,
@@ -144,7 +144,7 @@ impl Demo {
                 rate_per_minute: plan.rate_per_minute,
                 ends: plan.limit.and_then(|limit| started.checked_add(limit)),
             };
-            let demo = Demo(Arc::new(Running {
+            let demo = Demo(Arc::new(DemoContext {
                 started_at: client.now_ms(),
                 client,
                 by: plan.by,
@@ -189,26 +189,26 @@ impl Demo {
 
     /// Current figures, or the final ones after its end.
     pub fn report(&self) -> Report {
-        let running = &self.0;
-        let settings = *running.settings.borrow();
+        let context = &self.0;
+        let settings = *context.settings.borrow();
         let (state, ended) = {
-            let stage = running.stage.lock();
+            let stage = context.stage.lock();
             (stage.state, stage.ended)
         };
         Report {
             state,
-            by: running.by.clone(),
+            by: context.by.clone(),
             ended,
-            started_at: running.started_at,
-            ends_at: running.ends_at(&settings),
+            started_at: context.started_at,
+            ends_at: context.ends_at(&settings),
             rate_per_minute: settings.rate_per_minute,
-            written: running.writing.lock().figures(),
-            groups: running.groups.iter().map(|group| group.figures(running)).collect(),
+            written: context.writing.lock().figures(),
+            groups: context.groups.iter().map(|group| group.figures(context)).collect(),
         }
     }
 }
 
-impl Running {
+impl DemoContext {
     fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }

@@ -1,12 +1,12 @@
 //! The consumers of the three groups. Each member has its own consumer; the members of a group share its
 //! figures.
 
-use super::ledger::Ledger;
 use super::payment::Payment;
+use super::read_tracker::ReadTracker;
 use super::recent::Rate;
-use super::script::{self, Step, Steps};
+use super::schedule::{self, Step, Steps};
 use super::work::{Analytics, Notifications, Orders};
-use super::{Group, Running, TOPIC, Work};
+use super::{DemoContext, Group, TOPIC, Work};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ const BATCH: usize = 1_000;
 /// records arrive all the time.
 const CLOSE: i64 = 100;
 /// Timeout of a poll, which limits how late a member notices its next step.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two rounds of `demo.analytics`.
 const ROUND: Duration = Duration::from_secs(2);
 /// Interval between adjustments of the number of members.
-const ROSTER: Duration = Duration::from_millis(500);
+const RESIZE_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT: Duration = Duration::from_secs(1);
 const LEAVE: Duration = Duration::from_secs(4);
 const AFTER_ERROR: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ pub(super) struct GroupState {
 
 #[derive(Debug)]
 struct GroupData {
-    ledger: Ledger,
+    tracker: ReadTracker,
     work: GroupWork,
     members: usize,
     generation: Option<i32>,
@@ -67,7 +67,7 @@ impl GroupState {
     pub(super) fn all() -> Vec<Arc<GroupState>> {
         let group = |name, work| {
             let data = GroupData {
-                ledger: Ledger::default(),
+                tracker: ReadTracker::default(),
                 work,
                 members: 0,
                 generation: None,
@@ -94,19 +94,19 @@ impl GroupState {
     /// Begins a new second of the rates.
     pub(super) fn next_second(&self, now: Duration) {
         let mut data = self.data.lock();
-        let read = data.ledger.read();
+        let read = data.tracker.read();
         data.rate.note(now, read);
     }
 
     /// Updates the lag from the high watermarks and the committed offsets.
     pub(super) fn ends(&self, ends: &BTreeMap<i32, i64>, committed: &BTreeMap<i32, i64>) {
         let mut data = self.data.lock();
-        data.lag = Some(data.ledger.lag(ends, committed));
+        data.lag = Some(data.tracker.lag(ends, committed));
     }
 
-    pub(super) fn figures(&self, running: &Running) -> Group {
+    pub(super) fn figures(&self, context: &DemoContext) -> Group {
         let data = self.data.lock();
-        let rate = running.rate_per_minute();
+        let rate = context.rate_per_minute();
         let behind = data.lag.is_some_and(|lag| lag > u64::from(rate / 60).max(1_000));
         Group {
             group: self.name.to_owned(),
@@ -114,9 +114,9 @@ impl GroupState {
                 GroupWork::Orders(_) if behind => "rebalancing or catching up".to_owned(),
                 GroupWork::Orders(_) => "keeping up; members join and leave".to_owned(),
                 GroupWork::Notifications(_)
-                    if script::notifications_limit(running.elapsed(), rate).is_some() =>
+                    if schedule::notifications_limit(context.elapsed(), rate).is_some() =>
                 {
-                    format!("slow: handles {} % of the payments", script::SLOW_PERCENT)
+                    format!("slow: handles {} % of the payments", schedule::SLOW_PERCENT)
                 }
                 GroupWork::Notifications(_) if behind => "catching up".to_owned(),
                 GroupWork::Notifications(_) => "keeping up".to_owned(),
@@ -126,8 +126,8 @@ impl GroupState {
             members: data.members,
             lag: data.lag,
             per_second: data.rate.per(Duration::from_secs(1)),
-            read: data.ledger.read(),
-            repeated: data.ledger.repeated(),
+            read: data.tracker.read(),
+            repeated: data.tracker.repeated(),
             unreadable: data.unreadable,
             rebalances: data.rebalances,
             errors: data.errors,
@@ -140,7 +140,7 @@ impl GroupState {
         let mut data = self.data.lock();
         let data = &mut *data;
         for record in records {
-            let new = data.ledger.take(record.partition, record.offset);
+            let new = data.tracker.take(record.partition, record.offset);
             let Some(payment) = record.value.as_deref().and_then(Payment::read) else {
                 data.unreadable += u64::from(new);
                 continue;
@@ -193,18 +193,18 @@ impl GroupWork {
 }
 
 /// Keeps the scheduled number of members running until the demonstration stops, then waits for them to leave.
-pub(super) async fn run(group: Arc<GroupState>, running: Arc<Running>) {
+pub(super) async fn run(group: Arc<GroupState>, context: Arc<DemoContext>) {
     let mut members: Vec<CancellationToken> = Vec::new();
     let mut tasks = JoinSet::new();
-    while !running.stop.is_cancelled() {
+    while !context.stop.is_cancelled() {
         let wanted = match group.data.lock().work {
-            GroupWork::Orders(_) => script::orders_members(running.elapsed()),
+            GroupWork::Orders(_) => schedule::orders_members(context.elapsed()),
             GroupWork::Notifications(_) | GroupWork::Analytics(_) => 1,
         };
         while members.len() < wanted {
-            let stop = running.stop.child_token();
+            let stop = context.stop.child_token();
             members.push(stop.clone());
-            tasks.spawn(member(group.clone(), running.clone(), stop));
+            tasks.spawn(member(group.clone(), context.clone(), stop));
         }
         while members.len() > wanted {
             if let Some(last) = members.pop() {
@@ -214,8 +214,8 @@ pub(super) async fn run(group: Arc<GroupState>, running: Arc<Running>) {
         while tasks.try_join_next().is_some() {}
         tokio::select! {
             biased;
-            () = running.stop.cancelled() => {}
-            () = tokio::time::sleep(ROSTER) => {}
+            () = context.stop.cancelled() => {}
+            () = tokio::time::sleep(RESIZE_INTERVAL) => {}
         }
     }
     while tasks.join_next().await.is_some() {}
@@ -238,10 +238,10 @@ impl Drop for MemberGuard<'_> {
 }
 
 /// Runs one member until it is stopped. After a fatal error it continues with a new consumer.
-async fn member(group: Arc<GroupState>, running: Arc<Running>, stop: CancellationToken) {
+async fn member(group: Arc<GroupState>, context: Arc<DemoContext>, stop: CancellationToken) {
     let mut steps = Steps::default();
     while !stop.is_cancelled() {
-        let mut consumer = match join(&group, &running) {
+        let mut consumer = match join(&group, &context) {
             Ok(consumer) => consumer,
             Err(error) => {
                 group.failed(&error);
@@ -250,7 +250,7 @@ async fn member(group: Arc<GroupState>, running: Arc<Running>, stop: Cancellatio
             }
         };
         let ended = {
-            let reading = read(&group, &running, &mut consumer, &mut steps, &stop);
+            let reading = read(&group, &context, &mut consumer, &mut steps, &stop);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => Ok(()),
@@ -270,8 +270,8 @@ async fn member(group: Arc<GroupState>, running: Arc<Running>, stop: Cancellatio
     }
 }
 
-fn join(group: &GroupState, running: &Running) -> Result<Consumer, Error> {
-    let consumer = running
+fn join(group: &GroupState, context: &DemoContext) -> Result<Consumer, Error> {
+    let consumer = context
         .client
         .consumer()
         .group(group.name)
@@ -296,7 +296,7 @@ async fn pause(time: Duration, stop: &CancellationToken) {
 /// by another member.
 async fn read(
     group: &GroupState,
-    running: &Running,
+    context: &DemoContext,
     consumer: &mut Consumer,
     steps: &mut Steps,
     stop: &CancellationToken,
@@ -306,18 +306,18 @@ async fn read(
     let mut present = None;
     let mut replaying: BTreeMap<i32, i64> = BTreeMap::new();
     loop {
-        if analytics && let Some(step) = steps.due(running.elapsed()) {
+        if analytics && let Some(step) = steps.due(context.elapsed()) {
             replaying = take_step(group, consumer, step);
         }
         let limit = notifications
-            .then(|| script::notifications_limit(running.elapsed(), running.rate_per_minute()))
+            .then(|| schedule::notifications_limit(context.elapsed(), context.rate_per_minute()))
             .flatten();
         let most = match limit {
             // About five polls per second.
             Some(limit) => ((limit / 5.0) as usize).clamp(1, BATCH),
             None => BATCH,
         };
-        let records = match consumer.poll(most, LOOK).await {
+        let records = match consumer.poll(most, POLL_TIMEOUT).await {
             Ok(records) => records,
             Err(error) => {
                 recover_position(consumer, error, group)?;
@@ -372,10 +372,10 @@ fn take_step(group: &GroupState, consumer: &Consumer, step: Step) -> BTreeMap<i3
         Step::Replay => {
             let mut from = group.analytics(Analytics::replay).unwrap_or_default();
             from.retain(|partition, from| {
-                let there = check_replay_start(group, consumer, *partition, *from);
+                let is_retained = check_replay_start(group, consumer, *partition, *from);
                 let to = OffsetSpec::Offset(*from);
-                let moved = there && consumer.seek(&TopicPartition::new(TOPIC, *partition), to).is_ok();
-                if there && !moved {
+                let moved = is_retained && consumer.seek(&TopicPartition::new(TOPIC, *partition), to).is_ok();
+                if is_retained && !moved {
                     // The partition is not assigned to this member at the moment.
                     group.analytics(|analytics| analytics.cannot_replay(*partition));
                 }
@@ -390,9 +390,9 @@ fn take_step(group: &GroupState, consumer: &Consumer, step: Step) -> BTreeMap<i3
 /// nothing to compare with.
 fn check_replay_start(group: &GroupState, consumer: &Consumer, partition: i32, from: i64) -> bool {
     let lag = consumer.lag(&TopicPartition::new(TOPIC, partition));
-    let there = lag.is_none_or(|lag| lag.log_start_offset <= from);
-    if !there {
+    let is_retained = lag.is_none_or(|lag| lag.log_start_offset <= from);
+    if !is_retained {
         group.analytics(|analytics| analytics.cannot_replay(partition));
     }
-    there
+    is_retained
 }

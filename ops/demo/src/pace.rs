@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  due = time × rate ──► behind ──take, a few at a time──► sent
-//!                          └─ older than LONGEST_ARREARS ─► shed, and counted
+//!                          └─ older than MAX_OVERDUE ─► shed, and counted
 //! ```
 //!
 //! Invariant: taken + behind + shed equals the payments that came due, within one.
@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 /// Payments that are overdue by more than this are dropped.
-const LONGEST_ARREARS: Duration = Duration::from_secs(10);
+const MAX_OVERDUE: Duration = Duration::from_secs(10);
 const MINUTE_NS: u128 = 60_000_000_000;
 
 /// Hands out payments as they become due.
@@ -28,7 +28,7 @@ pub(super) struct Pacer {
 
 /// Payments to send now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct DuePayments {
     /// Number of payments.
     pub(super) count: u64,
     /// How long the first of them has been due. Each further one has been due for [`apart`](Self::apart)
@@ -38,7 +38,7 @@ pub(super) struct Due {
     pub(super) apart: Duration,
 }
 
-impl Due {
+impl DuePayments {
     /// How long the payment `index` has been due.
     pub(super) fn age(&self, index: u64) -> Duration {
         self.since.saturating_sub(self.apart.saturating_mul(u32::try_from(index).unwrap_or(u32::MAX)))
@@ -60,13 +60,13 @@ impl Pacer {
     }
 
     /// Takes up to `most` of the payments due at `now`, oldest first.
-    pub(super) fn take(&mut self, now: Duration, most: u64) -> Due {
+    pub(super) fn take(&mut self, now: Duration, most: u64) -> DuePayments {
         self.count(now);
         let apart = Duration::from_nanos((MINUTE_NS / u128::from(self.per_minute)) as u64);
         let since = apart.saturating_mul(u32::try_from(self.behind).unwrap_or(u32::MAX));
         let count = self.behind.min(most);
         self.behind -= count;
-        Due { count, since, apart }
+        DuePayments { count, since, apart }
     }
 
     /// Counts the payments that became due up to `now`.
@@ -76,7 +76,7 @@ impl Pacer {
         let grown = self.part + passed.as_nanos() * u128::from(self.per_minute);
         self.part = grown % MINUTE_NS;
         self.behind += (grown / MINUTE_NS) as u64;
-        let most = (LONGEST_ARREARS.as_nanos() * u128::from(self.per_minute) / MINUTE_NS) as u64;
+        let most = (MAX_OVERDUE.as_nanos() * u128::from(self.per_minute) / MINUTE_NS) as u64;
         let beyond = self.behind.saturating_sub(most);
         self.behind -= beyond;
         self.shed += beyond;
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(pacer.take(ms(10), 1_000).count, 10);
         // Nothing was taken for two seconds, as when a buffer is full.
         let due = pacer.take(ms(2_010), 500);
-        assert_eq!(due, Due { count: 500, since: ms(2_000), apart: ms(1) });
+        assert_eq!(due, DuePayments { count: 500, since: ms(2_000), apart: ms(1) });
         assert_eq!((due.age(0), due.age(499), due.age(5_000)), (ms(2_000), ms(1_501), Duration::ZERO));
         assert_eq!(pacer.take(ms(2_010), 500).since, ms(1_500));
         assert_eq!(pacer.behind(), 1_000);

@@ -92,8 +92,8 @@ impl Payments {
         Payments { random, run, next: 0 }
     }
 
-    /// Key and value of the next payment. `now_ms` is in milliseconds since 1970.
-    pub(super) fn draw(&mut self, now_ms: i64) -> (Bytes, Bytes) {
+    /// Key and value of the next payment. `wall_ms` is in milliseconds since 1970.
+    pub(super) fn draw(&mut self, wall_ms: i64) -> (Bytes, Bytes) {
         // The square makes accounts with low numbers pay most often.
         let account = self.random.random::<f64>().powi(2) * f64::from(ACCOUNTS);
         let account = account_name((account as u32).min(ACCOUNTS - 1));
@@ -103,7 +103,7 @@ impl Payments {
         let amount_cents = (typical as f64 * factor) as u64;
         let id = format!("pay-{:06x}-{:010}", self.run, self.next);
         self.next += 1;
-        let created_at = jiff::Timestamp::from_millisecond(now_ms).unwrap_or_default();
+        let created_at = jiff::Timestamp::from_millisecond(wall_ms).unwrap_or_default();
         let value = serde_json::to_vec(&PaymentDocument {
             id: &id,
             account: &account,

@@ -10,8 +10,8 @@
 
 use super::pace::Pacer;
 use super::payment::Payments;
-use super::recent::{Rate, Times};
-use super::{Running, TOPIC, Written, topics};
+use super::recent::{Rate, RecentDurations};
+use super::{DemoContext, TOPIC, Written, topics};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -32,7 +32,7 @@ const LINGER: Duration = Duration::from_millis(5);
 /// Longer than an election. If the cluster has no majority, the demonstration should report errors.
 const DELIVERY: Duration = Duration::from_secs(30);
 /// Timeout for outstanding results when the demonstration stops.
-const LAST_ANSWERS: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 const AFTER_ERROR: Duration = Duration::from_millis(500);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ pub(super) struct WriteStats {
     behind: u64,
     shed: u64,
     rate: Rate,
-    times: Times,
+    times: RecentDurations,
     last_error: Option<String>,
 }
 
@@ -101,19 +101,19 @@ impl WriteStats {
 }
 
 /// A payment that was sent, and the time at which it was due.
-type Sent = (DeliveryHandle, Instant);
+type SentPayment = (DeliveryHandle, Instant);
 
 /// Sends payments until the demonstration stops, then waits for outstanding results.
-pub(super) async fn run(running: Arc<Running>) {
-    let builder = running.client.producer().linger(LINGER).buffer_bytes(BUFFER_BYTES);
+pub(super) async fn run(context: Arc<DemoContext>) {
+    let builder = context.client.producer().linger(LINGER).buffer_bytes(BUFFER_BYTES);
     let builder = builder.compression(Compression::Lz4).delivery_timeout(DELIVERY);
     let producer = builder.build().expect("the options are constant");
     let (sent, inbox) = mpsc::channel(QUEUED_CHUNKS);
-    let settling = settle(&running, inbox);
+    let settling = settle(&context, inbox);
     let sending = async {
-        send(&running, &producer, sent).await;
+        send(&context, &producer, sent).await;
         // Flushes the producer. The results arrive in `settle`.
-        let _ = tokio::time::timeout(LAST_ANSWERS, producer.close()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, producer.close()).await;
     };
     let mut settling = pin!(settling);
     tokio::select! {
@@ -121,24 +121,24 @@ pub(super) async fn run(running: Arc<Running>) {
         () = &mut settling => return,
         () = sending => {}
     }
-    if tokio::time::timeout(LAST_ANSWERS, settling).await.is_err() {
-        running.writing.lock().abandon();
+    if tokio::time::timeout(SHUTDOWN_GRACE, settling).await.is_err() {
+        context.writing.lock().abandon();
     }
 }
 
-async fn send(running: &Running, producer: &Producer, sent: mpsc::Sender<Vec<Sent>>) {
-    let mut pacer = Pacer::new(running.rate_per_minute());
-    let mut payments = Payments::new(running.client.fork_seed());
+async fn send(context: &DemoContext, producer: &Producer, sent: mpsc::Sender<Vec<SentPayment>>) {
+    let mut pacer = Pacer::new(context.rate_per_minute());
+    let mut payments = Payments::new(context.client.fork_seed());
     let topic: Arc<str> = TOPIC.into();
     let begun = Instant::now();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !running.stop.is_cancelled() {
+    while !context.stop.is_cancelled() {
         let now = Instant::now();
-        pacer.set_rate(now - begun, running.rate_per_minute());
+        pacer.set_rate(now - begun, context.rate_per_minute());
         let due = pacer.take(now - begun, CHUNK);
         {
-            let mut writing = running.writing.lock();
+            let mut writing = context.writing.lock();
             (writing.behind, writing.shed) = (pacer.behind(), pacer.shed());
         }
         if due.count == 0 {
@@ -148,7 +148,7 @@ async fn send(running: &Running, producer: &Producer, sent: mpsc::Sender<Vec<Sen
         let mut chunk = Vec::with_capacity(due.count as usize);
         for index in 0..due.count {
             let since = now.checked_sub(due.age(index)).unwrap_or(now);
-            let (key, value) = payments.draw(running.client.now_ms());
+            let (key, value) = payments.draw(context.client.now_ms());
             let record = Record::to(topic.clone()).key(key).value(value);
             let record = record.header("source", "demo").header("type", "payment.captured");
             let mut sending = pin!(producer.send(record));
@@ -157,10 +157,10 @@ async fn send(running: &Running, producer: &Producer, sent: mpsc::Sender<Vec<Sen
                 None => {
                     // The buffer is full. Hand over the payments sent so far, so that their results are
                     // counted meanwhile.
-                    hand_over(running, &sent, std::mem::take(&mut chunk)).await;
+                    hand_over(context, &sent, std::mem::take(&mut chunk)).await;
                     tokio::select! {
                         biased;
-                        () = running.stop.cancelled() => return,
+                        () = context.stop.cancelled() => return,
                         result = sending => result,
                     }
                 }
@@ -168,18 +168,18 @@ async fn send(running: &Running, producer: &Producer, sent: mpsc::Sender<Vec<Sen
             match result {
                 Ok(handle) => chunk.push((handle, since)),
                 Err(error) => {
-                    running.writing.lock().rejected(due.count - index, &error);
-                    recover(running).await;
+                    context.writing.lock().rejected(due.count - index, &error);
+                    recover(context).await;
                     break;
                 }
             }
         }
-        hand_over(running, &sent, chunk).await;
+        hand_over(context, &sent, chunk).await;
     }
 }
 
-async fn hand_over(running: &Running, sent: &mpsc::Sender<Vec<Sent>>, chunk: Vec<Sent>) {
-    running.writing.lock().on_the_way += chunk.len() as u64;
+async fn hand_over(context: &DemoContext, sent: &mpsc::Sender<Vec<SentPayment>>, chunk: Vec<SentPayment>) {
+    context.writing.lock().on_the_way += chunk.len() as u64;
     // `settle` runs as long as there is a sender.
     let _ = sent.send(chunk).await;
 }
@@ -197,35 +197,35 @@ async fn at_once<F: Future + Unpin>(mut future: F) -> Option<F::Output> {
 }
 
 /// Creates the topics again after the producer refused a record: they may have been deleted.
-async fn recover(running: &Running) {
+async fn recover(context: &DemoContext) {
     let again = async {
         tokio::time::sleep(AFTER_ERROR).await;
-        if let Err(error) = topics::create(&running.client).await {
+        if let Err(error) = topics::create(&context.client).await {
             tracing::debug!(%error, "could not create the topics of the demonstration");
         }
     };
     tokio::select! {
         biased;
-        () = running.stop.cancelled() => {}
+        () = context.stop.cancelled() => {}
         () = again => {}
     }
 }
 
 /// Awaits the oldest payment without a result in a partition.
-async fn head(partition: i32, sent: Sent) -> (i32, Result<Delivery>, Instant) {
+async fn head(partition: i32, sent: SentPayment) -> (i32, Result<Delivery>, Instant) {
     let (handle, since) = sent;
     (partition, handle.await, since)
 }
 
 /// Counts results until all senders are gone and all results have arrived.
-async fn settle(running: &Running, mut inbox: mpsc::Receiver<Vec<Sent>>) {
-    let mut waiting: BTreeMap<i32, VecDeque<Sent>> = BTreeMap::new();
+async fn settle(context: &DemoContext, mut inbox: mpsc::Receiver<Vec<SentPayment>>) {
+    let mut waiting: BTreeMap<i32, VecDeque<SentPayment>> = BTreeMap::new();
     let mut heads = FuturesUnordered::new();
     let mut seconds = tokio::time::interval(SECOND);
     let mut open = true;
     while open || !heads.is_empty() {
         tokio::select! {
-            now = seconds.tick() => running.writing.lock().next_second(now.saturating_duration_since(running.started)),
+            now = seconds.tick() => context.writing.lock().next_second(now.saturating_duration_since(context.started)),
             chunk = inbox.recv(), if open => {
                 let Some(chunk) = chunk else {
                     open = false;
@@ -245,7 +245,7 @@ async fn settle(running: &Running, mut inbox: mpsc::Receiver<Vec<Sent>>) {
             }
             Some((partition, result, since)) = heads.next(), if !heads.is_empty() => {
                 let now = Instant::now();
-                let mut writing = running.writing.lock();
+                let mut writing = context.writing.lock();
                 writing.finished(&result, now.saturating_duration_since(since));
                 let queue = waiting.entry(partition).or_default();
                 // The other payments of the same batch have their results as well.

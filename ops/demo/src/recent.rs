@@ -40,13 +40,13 @@ impl Rate {
 
 /// Durations of the last seconds. The oldest second is dropped when a new one begins.
 #[derive(Debug)]
-pub(super) struct Times {
+pub(super) struct RecentDurations {
     seconds: VecDeque<Histogram<u32>>,
 }
 
-impl Default for Times {
+impl Default for RecentDurations {
     fn default() -> Self {
-        Times { seconds: VecDeque::from([histogram()]) }
+        RecentDurations { seconds: VecDeque::from([histogram()]) }
     }
 }
 
@@ -54,7 +54,7 @@ fn histogram() -> Histogram<u32> {
     Histogram::new_with_bounds(1, LONGEST_US, 2).expect("the bounds are constant")
 }
 
-impl Times {
+impl RecentDurations {
     pub(super) fn record(&mut self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(LONGEST_US).clamp(1, LONGEST_US);
         if let Some(newest) = self.seconds.back_mut() {
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn latencies_are_dropped_after_some_seconds() {
-        let mut times = Times::default();
+        let mut times = RecentDurations::default();
         assert_eq!(times.percentiles(), None);
         (0..99).for_each(|_| times.record(Duration::from_millis(2)));
         times.record(Duration::from_secs(9_000));

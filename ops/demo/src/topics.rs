@@ -15,7 +15,7 @@ const RETENTION_BYTES: u64 = 32 << 20;
 const SEGMENT_BYTES: u64 = 8 << 20;
 const RETENTION: Duration = Duration::from_secs(900);
 /// Timeout for creating both topics.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// Creates both topics if they are missing.
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// # Errors
 /// The error of the cluster.
 pub(super) async fn create(client: &Client) -> Result<(), Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CREATE_TIMEOUT;
     let payments = |topic: NewTopic| {
         topic
             .partitions(PARTITIONS)

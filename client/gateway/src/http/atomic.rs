@@ -1,6 +1,6 @@
 //! `?atomic=true`: the records of a request are written in one transaction of the gateway.
 //!
-//! The caller needs the right on the topics only. The transactional ids belong to the gateway.
+//! The caller needs the permission on the topics only. The transactional ids belong to the gateway.
 
 use super::problem::Problem;
 use super::produce::failed;
@@ -10,7 +10,7 @@ use crate::private_producers::topics_of;
 use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Transaction};
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 
 /// Retry delay after a transaction that a temporary failure has aborted.
 const SOON: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const SOON: Duration = Duration::from_secs(1);
 pub(super) async fn write(
     app: &App,
     topic: &str,
-    records: Vec<Draft>,
+    records: Vec<RecordDraft>,
     mut rejections: Rejections,
 ) -> Result<Vec<Delivery>, Problem> {
     if let Some((index, rejection)) = rejections.pop_first() {
@@ -31,7 +31,7 @@ pub(super) async fn write(
     written.await?.map_err(|error| problem(app, topic, error))
 }
 
-async fn commit(transaction: Transaction, records: Vec<Draft>) -> Result<Vec<Delivery>, Error> {
+async fn commit(transaction: Transaction, records: Vec<RecordDraft>) -> Result<Vec<Delivery>, Error> {
     let mut handles = Vec::with_capacity(records.len());
     for record in records {
         handles.push(transaction.send_with_handle(record.into()).await?);

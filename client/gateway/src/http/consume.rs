@@ -6,7 +6,7 @@ use super::decompression;
 use super::document::RecordDocument;
 use super::extract::{PathParams, QueryParams, ReadRequest};
 use super::problem::Problem;
-use super::records_body::{Encoded, json, records_response};
+use super::records_body::{EncodedJson, json, records_response};
 use super::typed::{DecodedRecord, Decoder};
 use crate::app::{App, AppState};
 use axum::extract::State;
@@ -21,7 +21,7 @@ use utoipa::{IntoParams, ToSchema};
 /// Default and maximum number of records in a response.
 const DEFAULT_MAX: usize = 100;
 const MOST: usize = 10_000;
-/// Bytes of record batches to fetch for one answer. A single larger batch exceeds it.
+/// Bytes of record batches to fetch for one response. A single larger batch exceeds it.
 const PAGE_BYTES: usize = 512 << 10;
 /// Longest time that a request may wait for records.
 pub(crate) const MAX_WAIT_MS: u64 = 30_000;
@@ -192,7 +192,7 @@ async fn read(
     topic: Arc<str>,
     params: &ConsumeParams,
     permit: Permit,
-    encode: &(dyn Fn(&Page, Records<'_>) -> Encoded + Sync),
+    encode: &(dyn Fn(&Page, Records<'_>) -> EncodedJson + Sync),
 ) -> Result<Response, Problem> {
     let from = match (params.offset, params.timestamp) {
         (None, None) => OffsetSpec::Earliest,
@@ -215,7 +215,7 @@ async fn read(
         let reader = app.decompression.reader(&client);
         let read = reader.read(move |client| async move { client.read(partition, from, options).await });
         let mut page = read.await.map_err(decompression::problem)?;
-        decompression::move_aside_for(&page.records).await;
+        decompression::offload_if_large(&page.records).await;
         let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
         let body = encode(&page, Records { records: &page.records, decoded: &decoded, place: false });
         if page.records.is_empty() {

@@ -1,6 +1,6 @@
-//! Sends callers away while the node of this gateway is cut off from the cluster. Their requests would wait until their
-//! timeout, although another node could serve them. Reads of what this node has still succeed, with a header that says
-//! that their topics and partitions may be out of date.
+//! Refuses callers while the node of this gateway is cut off from the cluster. Their requests would wait until their
+//! timeout, although another node could serve them. Reads of this node's own data still succeed, with a header that
+//! says that their topics and partitions may be out of date.
 
 use super::problem::Problem;
 use super::registry;
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// Intervals at which a waiting change, and a waiting read of records, look at the node. A read may first have to give up
 /// on other nodes.
-const CHANGE_PATIENCE: Duration = Duration::from_millis(250);
-const READ_PATIENCE: Duration = Duration::from_secs(5);
+const CHANGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const READ_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const DETAIL: &str = "this node is cut off from the majority of the cluster";
 /// Header of a response that may lack topics or partitions.
 const UNCONFIRMED: &str = "strandline-unconfirmed-metadata";
@@ -37,7 +37,7 @@ pub(super) async fn sent_away<F: Future<Output = Response>>(
     }
     let becomes_cut_off = async {
         loop {
-            tokio::time::sleep(if changes { CHANGE_PATIENCE } else { READ_PATIENCE }).await;
+            tokio::time::sleep(if changes { CHANGE_CHECK_INTERVAL } else { READ_CHECK_INTERVAL }).await;
             if is_cut_off() {
                 return;
             }

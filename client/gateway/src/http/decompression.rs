@@ -1,7 +1,7 @@
 //! Bounds the memory and the time for decompressing stored batches.
 //!
 //! [`ReadLimits`] decodes a large batch in parts, off the runtime's workers, and lets large records share
-//! `http.max.decompressed.bytes`. A read that finds no room keeps nothing, and is repeated here.
+//! `http.max.decompressed.bytes`. A read that finds no free memory holds none, and this module repeats it.
 
 use super::problem::Problem;
 use crate::config::GatewayConfig;
@@ -9,7 +9,7 @@ use crate::reporter::{Reporter, without_owner};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{Client, ConsumerRecord, Error, ErrorKind, ReadLimits, Reason};
-use strandline_limits::{Budget, Limit, aside};
+use strandline_limits::{Budget, Limit, offload};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -30,7 +30,7 @@ pub(crate) struct Decompression {
     pub(crate) limits: ReadLimits,
     /// The queue of the reads that are repeated.
     turn: Arc<Semaphore>,
-    patience: Duration,
+    max_wait: Duration,
     /// A response keeps its large records until its client has read them.
     responses: Budget,
     reporter: Reporter,
@@ -38,11 +38,11 @@ pub(crate) struct Decompression {
 
 impl Decompression {
     pub(crate) fn new(config: &GatewayConfig, responses: Budget, reporter: Reporter) -> Self {
-        let limits = ReadLimits::new(config.max_decompressed_bytes, aside::block);
+        let limits = ReadLimits::new(config.max_decompressed_bytes, offload::block);
         Decompression {
             limits,
             turn: Arc::new(Semaphore::new(1)),
-            patience: config.request_timeout,
+            max_wait: config.request_timeout,
             responses,
             reporter,
         }
@@ -72,7 +72,7 @@ impl Reader {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let Decompression { limits, turn, patience, responses, reporter } = &self.shared;
+        let Decompression { limits, turn, max_wait, responses, reporter } = &self.shared;
         let mut waits_since: Option<Instant> = None;
         loop {
             let error = match read(self.client.with_read_limits(limits.clone())).await {
@@ -92,7 +92,7 @@ impl Reader {
             if since.elapsed() >= LONG_WAIT {
                 responses.reclaim();
             }
-            if timeout_at(since + *patience, pause).await.is_err() {
+            if timeout_at(since + *max_wait, pause).await.is_err() {
                 reporter.refused(|| without_owner(Limit::HttpDecompression));
                 return Err(error);
             }
@@ -113,10 +113,10 @@ pub(super) fn weight(record: &ConsumerRecord) -> u64 {
     (length(&record.key) + length(&record.value) + headers.sum::<usize>()) as u64 + RECORD_OVERHEAD
 }
 
-/// Moves the rest of the request off the workers if one of its records is large.
-pub(super) async fn move_aside_for(records: &[ConsumerRecord]) {
+/// Offloads the rest of the request if one of its records is large.
+pub(super) async fn offload_if_large(records: &[ConsumerRecord]) {
     if records.iter().any(|record| weight(record) > LARGE_RECORD_BYTES) {
-        aside::begin().await;
+        offload::begin().await;
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use serde::de::DeserializeOwned;
-use strandline_limits::{Tally, aside};
+use strandline_limits::{RequestCost, offload};
 
 /// A larger body may take milliseconds to parse.
 const LARGE_BODY_BYTES: usize = 256 << 10;
@@ -28,7 +28,7 @@ pub struct WriteRequest {
     pub body: Bytes,
     /// The request's headers.
     pub headers: HeaderMap,
-    /// The admission permit. It must be held until the request has been answered.
+    /// The admission permit. It must be held until the response is ready.
     pub permit: Permit,
 }
 
@@ -38,14 +38,14 @@ impl FromRequest<AppState> for WriteRequest {
     async fn from_request(request: Request, app: &AppState) -> Result<Self, Problem> {
         let request = WriteRequest::read(request, app).await?;
         if request.is_large() {
-            aside::begin().await;
+            offload::begin().await;
         }
         Ok(request)
     }
 }
 
 impl WriteRequest {
-    /// Whether the work on the body belongs [`aside`].
+    /// Whether the body is so large that its work needs [`offload`].
     pub fn is_large(&self) -> bool {
         self.body.len() > LARGE_BODY_BYTES
     }
@@ -138,14 +138,14 @@ impl WriteRequest {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         let text = self.text()?;
         let body: &[u8] = if text.trim_ascii().is_empty() { b"{}" } else { &text };
-        Tally::default().json(body).map_err(|excess| {
+        RequestCost::default().json(body).map_err(|excess| {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", excess.to_string())
         })?;
         serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("the body: {error}")))
     }
 }
 
-/// An admitted read request. The permit must be held until the request has been answered.
+/// An admitted read request. The permit must be held until the response is ready.
 #[derive(Debug)]
 pub struct ReadRequest(pub Permit);
 

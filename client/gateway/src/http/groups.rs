@@ -3,10 +3,10 @@
 
 use super::access;
 use super::consume::{IsolationLevel, Records, max_records, wait};
-use super::declared::{DryRunParams, no_body};
 use super::decompression;
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::instances::Instance;
+use super::option_checks::{DryRunParams, no_body};
 use super::problem::Problem;
 use super::records_body::{json, records_response};
 use super::typed::{DecodedRecord, Decoder};
@@ -427,7 +427,7 @@ pub(crate) async fn poll(
     let body = instance
         .with(async |consumer| {
             let (records, decoded) = gather(&instance, consumer, most, wait, decoder).await?;
-            decompression::move_aside_for(&records).await;
+            decompression::offload_if_large(&records).await;
             let events = Records { records: &records, decoded: &decoded, place: true };
             let body = json(&PollResponse { events, uncommitted: take_uncommitted(consumer) });
             if !records.is_empty() {
@@ -445,7 +445,7 @@ pub(crate) async fn poll(
     Ok(records_response(body, memory, permit))
 }
 
-/// Takes the records of one answer from a consumer, and decodes them if there is a decoder.
+/// Takes the records of one response from a consumer, and decodes them if there is a decoder.
 async fn gather(
     instance: &Instance,
     consumer: &mut Consumer,

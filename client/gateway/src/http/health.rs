@@ -1,9 +1,9 @@
-//! `/healthz` tells that the process answers. `/readyz` tells that it can reach the cluster and that a
-//! majority of the voters agree.
+//! `/healthz` tells that the process responds. `/readyz` tells that it can reach the cluster and that a majority of the
+//! voters agree.
 
 use super::extract::QueryParams;
 use super::problem::Problem;
-use super::readiness::{FRESH, NotReady};
+use super::readiness::{NotReady, RESULT_TTL};
 use crate::app::AppState;
 use axum::Json;
 use axum::extract::State;
@@ -50,7 +50,7 @@ pub(crate) async fn ready(
     let not_ready = |why: String, hint| {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", why)
             .hint(hint)
-            .retry_after(FRESH)
+            .retry_after(RESULT_TTL)
             .may_have_happened(false)
     };
     if let Err(NotReady { why, hint }) = app.readiness.check(&app.own_client).await {

@@ -1,13 +1,13 @@
 //! `Idempotency-Key`: a retry of a request gets the response to the first attempt.
 //!
 //! ```text
-//!            first ──► running ──┬── something was or may have been written ──► answer is kept and repeated
+//!            first ──► running ──┬── something was or may have been written ──► response is kept and repeated
 //!  a retry meanwhile waits for it└── certainly nothing was written ──► key is forgotten, a retry is carried out
 //! ```
 //!
-//! Answers are kept in the memory of this gateway, limited by age, number and bytes. They are lost at a
-//! restart, and other gateways do not know them. Topics with a `dedup.key` recognise repeated records in the
-//! log itself and do not depend on this cache.
+//! Responses are kept in the memory of this gateway, limited by age, number and bytes. They are lost at a restart, and
+//! other gateways do not know them. Topics with a `dedup.key` recognise repeated records in the log itself and do not
+//! depend on this cache.
 //!
 //! Invariant: while a key is known, its request is carried out once.
 
@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 /// Maximum memory for responses.
 const MAX_BYTES: usize = 32 << 20;
-/// Estimated overhead of an entry, besides its key and answer.
+/// Estimated overhead of an entry, besides its key and response.
 const ENTRY_BYTES: usize = 200;
 /// Estimated memory per byte of a problem's JSON: it is kept as a tree, each member with its name.
 const PROBLEM_BYTES: usize = 4;
@@ -40,7 +40,7 @@ const PROBLEM_BYTES: usize = 4;
 const MAX_PROBLEM: usize = 64 << 10;
 /// Maximum length of a key, in bytes.
 const MAX_KEY: usize = 255;
-/// Shortest interval between log lines about evicted answers.
+/// Shortest interval between log lines about evicted responses.
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A successful response, serialized so that it can be repeated.
@@ -68,7 +68,7 @@ impl IntoResponse for CachedResponse {
 pub(crate) type Outcome = Result<CachedResponse, Problem>;
 /// SHA-256 of everything that identifies a request.
 pub(crate) type Digest = [u8; 32];
-type Shared = watch::Receiver<Option<Outcome>>;
+type OutcomeReceiver = watch::Receiver<Option<Outcome>>;
 
 /// An idempotency key within its scope: the topic or path that it was used for, and the user. Users choose
 /// their keys independently, and nobody gets the response to somebody else's request.
@@ -80,16 +80,16 @@ pub(crate) struct Key {
     pub(crate) key: Arc<str>,
 }
 
-/// Answers by idempotency key.
+/// Responses by idempotency key.
 #[derive(Debug)]
 pub(crate) struct IdempotencyCache {
     window: Duration,
     max_keys: usize,
-    known: Mutex<Known>,
+    state: Mutex<CacheState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CacheState {
     entries: HashMap<Key, Entry>,
     /// The entries with a response, numbered in the order of their responses.
     done: BTreeMap<u64, (Instant, Key)>,
@@ -108,7 +108,7 @@ struct UserEntries {
     bytes: usize,
 }
 
-/// Answers that were dropped within their window, for lack of room.
+/// Responses that were dropped within their window, for lack of room.
 #[derive(Debug, Default)]
 struct Evictions {
     total: u64,
@@ -137,7 +137,7 @@ impl Evictions {
 #[derive(Debug)]
 struct Entry {
     digest: Digest,
-    outcome: Shared,
+    outcome: OutcomeReceiver,
     bytes: usize,
 }
 
@@ -146,7 +146,7 @@ enum Lookup {
     /// The key is new: carry out the request and report its outcome with the ticket.
     First(OutcomeTicket),
     /// The key is known: the receiver yields the response, as soon as there is one.
-    Again(Shared),
+    Again(OutcomeReceiver),
     /// The key was used for a different request.
     Conflict,
 }
@@ -161,24 +161,24 @@ struct OutcomeTicket {
 
 impl IdempotencyCache {
     pub(crate) fn new(window: Duration, max_keys: usize) -> IdempotencyCache {
-        IdempotencyCache { window, max_keys, known: Mutex::default() }
+        IdempotencyCache { window, max_keys, state: Mutex::default() }
     }
 
-    /// Lets the node in this process report evicted answers.
+    /// Lets the node in this process report evicted responses.
     pub(crate) fn reporting_to(mut self, node: Option<Arc<dyn OwnNode>>) -> Self {
-        self.known.get_mut().evictions.node = node;
+        self.state.get_mut().evictions.node = node;
         self
     }
 
     /// The number of responses that were dropped within their window.
     pub(crate) fn evicted(&self) -> u64 {
-        self.known.lock().evictions.total
+        self.state.lock().evictions.total
     }
 
     fn begin(&self, key: Key, digest: Digest) -> Lookup {
-        let mut known = self.known.lock();
-        known.forget(Instant::now(), self.window, self.max_keys);
-        if let Some(entry) = known.entries.get(&key) {
+        let mut state = self.state.lock();
+        state.forget(Instant::now(), self.window, self.max_keys);
+        if let Some(entry) = state.entries.get(&key) {
             return match entry.digest == digest {
                 true => Lookup::Again(entry.outcome.clone()),
                 false => Lookup::Conflict,
@@ -186,8 +186,8 @@ impl IdempotencyCache {
         }
         let (response, outcome) = watch::channel(None);
         let bytes = ENTRY_BYTES + 2 * key.key.len();
-        known.bytes += bytes;
-        known.entries.insert(key.clone(), Entry { digest, outcome, bytes });
+        state.bytes += bytes;
+        state.entries.insert(key.clone(), Entry { digest, outcome, bytes });
         Lookup::First(OutcomeTicket { key, response })
     }
 
@@ -195,32 +195,32 @@ impl IdempotencyCache {
     fn finish(&self, ticket: OutcomeTicket, mut outcome: Outcome) {
         // Serialized outside of the lock: it may be long.
         let bytes = match &mut outcome {
-            Ok(told) => told.json.len(),
+            Ok(success) => success.json.len(),
             Err(problem) => match serde_json::to_vec(problem).map_or(0, |json| json.len()) {
                 long if long > MAX_PROBLEM => {
-                    // It only matters that the key stays known.
+                    // It only matters that the key stays in the cache.
                     problem.shorten();
                     ENTRY_BYTES
                 }
                 short => PROBLEM_BYTES * short,
             },
         };
-        let mut known = self.known.lock();
+        let mut state = self.state.lock();
         let keep = match &outcome {
             Ok(_) => true,
             Err(problem) => problem.is_in_doubt(),
         };
         if keep {
-            known.keep(&ticket.key, bytes, Instant::now());
-            known.forget(Instant::now(), self.window, usize::MAX);
+            state.keep(&ticket.key, bytes, Instant::now());
+            state.forget(Instant::now(), self.window, usize::MAX);
         } else {
-            known.remove(&ticket.key);
+            state.remove(&ticket.key);
         }
         ticket.response.send_replace(Some(outcome));
     }
 }
 
-impl Known {
+impl CacheState {
     /// Notes that an entry has got a response of `bytes`.
     fn keep(&mut self, key: &Key, bytes: usize, now: Instant) {
         let Some(entry) = self.entries.get_mut(key) else { return };
@@ -233,7 +233,8 @@ impl Known {
         self.next_number += 1;
     }
 
-    /// Removes the responses whose window has ended. At a limit, it then evicts answers of the user that uses most of it.
+    /// Removes the responses whose window has ended. At a limit, it then evicts responses of the user that uses most of
+    /// it.
     fn forget(&mut self, now: Instant, window: Duration, max_keys: usize) {
         while let Some((_, (at, key))) = self.done.first_key_value()
             && now.saturating_duration_since(*at) >= window
@@ -305,7 +306,7 @@ pub(crate) async fn once(
     work: impl Future<Output = Outcome> + Send + 'static,
 ) -> Outcome {
     let ticket = match cache.begin(key, digest) {
-        Lookup::Again(outcome) => return first_answer(outcome).await,
+        Lookup::Again(outcome) => return first_outcome(outcome).await,
         Lookup::Conflict => {
             let detail = "this Idempotency-Key was already used for a different request";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
@@ -324,8 +325,8 @@ pub(crate) async fn once(
     })
 }
 
-/// Answers a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys, and
-/// so has each `owner`, such as a tenant. A retry must have the same query, body and CloudEvent identity.
+/// Responds to a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys, and so
+/// has each `owner`, such as a tenant. A retry must have the same query, body and CloudEvent identity.
 pub async fn once_per_key<T: Serialize, F>(
     app: &App,
     owner: &str,
@@ -354,7 +355,7 @@ where
 }
 
 /// Waits for the outcome of the first request.
-async fn first_answer(mut outcome: Shared) -> Outcome {
+async fn first_outcome(mut outcome: OutcomeReceiver) -> Outcome {
     let found = outcome.wait_for(Option::is_some).await;
     match found.ok().and_then(|outcome| outcome.clone()) {
         Some(outcome) => outcome,
@@ -378,20 +379,20 @@ mod tests {
         Key { caller: "".into(), scope: "t".into(), key: name.into() }
     }
 
-    fn told(json: impl Into<Bytes>) -> Outcome {
+    fn success(json: impl Into<Bytes>) -> Outcome {
         Ok(CachedResponse { status: StatusCode::OK, json: json.into() })
     }
 
-    fn first(responses: &IdempotencyCache, name: &str) -> OutcomeTicket {
-        match responses.begin(key(name), [1; 32]) {
+    fn first(cache: &IdempotencyCache, name: &str) -> OutcomeTicket {
+        match cache.begin(key(name), [1; 32]) {
             Lookup::First(ticket) => ticket,
             _ => panic!("{name} is known"),
         }
     }
 
-    async fn again(responses: &IdempotencyCache, name: &str) -> Outcome {
-        match responses.begin(key(name), [1; 32]) {
-            Lookup::Again(outcome) => first_answer(outcome).await,
+    async fn again(cache: &IdempotencyCache, name: &str) -> Outcome {
+        match cache.begin(key(name), [1; 32]) {
+            Lookup::Again(outcome) => first_outcome(outcome).await,
             _ => panic!("{name} is not known"),
         }
     }
@@ -401,102 +402,98 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_retry_gets_the_first_answer_even_if_the_first_request_is_still_running() {
-        let responses = IdempotencyCache::new(WINDOW, 10);
-        let ticket = first(&responses, "a");
-        let Lookup::Again(waiting) = responses.begin(key("a"), [1; 32]) else { panic!("it runs") };
-        assert!(matches!(responses.begin(key("a"), [2; 32]), Lookup::Conflict));
-        responses.finish(ticket, told("1"));
-        assert_eq!(first_answer(waiting).await.unwrap().json, "1");
-        assert_eq!(again(&responses, "a").await.unwrap().json, "1");
-        assert!(matches!(responses.begin(key("a"), [2; 32]), Lookup::Conflict));
+    async fn a_retry_gets_the_first_response_even_if_the_first_request_is_still_running() {
+        let cache = IdempotencyCache::new(WINDOW, 10);
+        let ticket = first(&cache, "a");
+        let Lookup::Again(waiting) = cache.begin(key("a"), [1; 32]) else { panic!("it runs") };
+        assert!(matches!(cache.begin(key("a"), [2; 32]), Lookup::Conflict));
+        cache.finish(ticket, success("1"));
+        assert_eq!(first_outcome(waiting).await.unwrap().json, "1");
+        assert_eq!(again(&cache, "a").await.unwrap().json, "1");
+        assert!(matches!(cache.begin(key("a"), [2; 32]), Lookup::Conflict));
         tokio::time::advance(WINDOW).await;
-        first(&responses, "a");
+        first(&cache, "a");
     }
 
     #[tokio::test(start_paused = true)]
     async fn users_do_not_share_their_keys() {
-        let responses = IdempotencyCache::new(WINDOW, 10);
+        let cache = IdempotencyCache::new(WINDOW, 10);
         for caller in ["User:ann", "User:ben"] {
             let own = Key { caller: caller.into(), ..key("order-1") };
-            let Lookup::First(ticket) = responses.begin(own.clone(), [1; 32]) else {
-                panic!("{caller} is new")
-            };
-            responses.finish(ticket, told(caller));
-            let Lookup::Again(outcome) = responses.begin(own, [1; 32]) else { panic!("{caller} is known") };
-            assert_eq!(first_answer(outcome).await.unwrap().json, caller);
+            let Lookup::First(ticket) = cache.begin(own.clone(), [1; 32]) else { panic!("{caller} is new") };
+            cache.finish(ticket, success(caller));
+            let Lookup::Again(outcome) = cache.begin(own, [1; 32]) else { panic!("{caller} is known") };
+            assert_eq!(first_outcome(outcome).await.unwrap().json, caller);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_retry_is_carried_out_only_if_the_first_request_certainly_had_no_effect() {
-        let responses = IdempotencyCache::new(WINDOW, 10);
-        responses.finish(first(&responses, "a"), failed(false));
-        responses.finish(first(&responses, "a"), failed(true));
-        assert!(again(&responses, "a").await.unwrap_err().is_in_doubt());
-        drop(first(&responses, "broken off"));
-        assert!(again(&responses, "broken off").await.unwrap_err().is_in_doubt());
+        let cache = IdempotencyCache::new(WINDOW, 10);
+        cache.finish(first(&cache, "a"), failed(false));
+        cache.finish(first(&cache, "a"), failed(true));
+        assert!(again(&cache, "a").await.unwrap_err().is_in_doubt());
+        drop(first(&cache, "broken off"));
+        assert!(again(&cache, "broken off").await.unwrap_err().is_in_doubt());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_partly_written_request_is_not_repeated() {
-        let responses = IdempotencyCache::new(WINDOW, 10);
+        let cache = IdempotencyCache::new(WINDOW, 10);
         let partly = Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "partly-written", "1 of 2");
-        responses.finish(first(&responses, "a"), Err(partly.may_have_happened(true)));
-        assert_eq!(again(&responses, "a").await.unwrap_err().status(), StatusCode::PAYLOAD_TOO_LARGE);
+        cache.finish(first(&cache, "a"), Err(partly.may_have_happened(true)));
+        assert_eq!(again(&cache, "a").await.unwrap_err().status(), StatusCode::PAYLOAD_TOO_LARGE);
     }
 
     #[tokio::test(start_paused = true)]
     async fn kept_problems_count_towards_the_memory_limit() {
-        let responses = IdempotencyCache::new(WINDOW, 1_000_000);
+        let cache = IdempotencyCache::new(WINDOW, 1_000_000);
         for number in 0..100 {
-            let ticket = first(&responses, &number.to_string());
+            let ticket = first(&cache, &number.to_string());
             let results = vec!["a result of one event"; MAX_PROBLEM / 20];
             let problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y").with("results", results);
-            responses.finish(ticket, Err(problem.may_have_happened(true)));
+            cache.finish(ticket, Err(problem.may_have_happened(true)));
         }
-        assert!(responses.known.lock().bytes < 100_000);
-        let first = again(&responses, "0").await.unwrap_err();
+        assert!(cache.state.lock().bytes < 100_000);
+        let first = again(&cache, "0").await.unwrap_err();
         assert!(first.is_in_doubt() && first.to_value().get("results").is_none());
         let short = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y".repeat(50_000));
         for number in 100..400 {
-            responses.finish(
-                self::first(&responses, &number.to_string()),
-                Err(short.clone().may_have_happened(true)),
-            );
-            assert!(responses.known.lock().bytes <= MAX_BYTES);
+            cache
+                .finish(self::first(&cache, &number.to_string()), Err(short.clone().may_have_happened(true)));
+            assert!(cache.state.lock().bytes <= MAX_BYTES);
         }
-        assert!(again(&responses, "399").await.is_err() && responses.known.lock().entries.len() < 200);
+        assert!(again(&cache, "399").await.is_err() && cache.state.lock().entries.len() < 200);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_user_with_many_or_large_answers_evicts_only_its_own() {
-        let responses = IdempotencyCache::new(WINDOW, 100);
-        responses.finish(first(&responses, "modest"), told("1"));
+    async fn a_user_with_many_or_large_responses_evicts_only_its_own() {
+        let cache = IdempotencyCache::new(WINDOW, 100);
+        cache.finish(first(&cache, "modest"), success("1"));
         for (number, bytes) in (0..1000).map(|number| (number, if number < 900 { 1 } else { 1 << 20 })) {
             let own = Key { caller: "User:bulk".into(), ..key(&number.to_string()) };
-            let Lookup::First(ticket) = responses.begin(own, [1; 32]) else { panic!("{number} is new") };
-            responses.finish(ticket, told(vec![0; bytes]));
+            let Lookup::First(ticket) = cache.begin(own, [1; 32]) else { panic!("{number} is new") };
+            cache.finish(ticket, success(vec![0; bytes]));
         }
-        assert!(responses.evicted() > 900);
-        assert_eq!(again(&responses, "modest").await.unwrap().json, "1");
+        assert!(cache.evicted() > 900);
+        assert_eq!(again(&cache, "modest").await.unwrap().json, "1");
         tokio::time::advance(WINDOW).await;
-        first(&responses, "modest");
-        assert!(responses.known.lock().by_user.is_empty());
+        first(&cache, "modest");
+        assert!(cache.state.lock().by_user.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_answers_are_dropped_first() {
-        let responses = IdempotencyCache::new(WINDOW, 2);
+    async fn the_oldest_responses_are_dropped_first() {
+        let cache = IdempotencyCache::new(WINDOW, 2);
         for name in ["a", "b", "c"] {
-            responses.finish(first(&responses, name), told("1"));
+            cache.finish(first(&cache, name), success("1"));
         }
-        assert_eq!(responses.evicted(), 1);
-        assert!(again(&responses, "c").await.is_ok());
-        first(&responses, "a");
-        assert_eq!(responses.known.lock().entries.len(), 2);
-        responses.finish(first(&responses, "large"), told(vec![0; MAX_BYTES]));
-        first(&responses, "next");
-        assert!(responses.known.lock().bytes < 1000, "{}", responses.known.lock().bytes);
+        assert_eq!(cache.evicted(), 1);
+        assert!(again(&cache, "c").await.is_ok());
+        first(&cache, "a");
+        assert_eq!(cache.state.lock().entries.len(), 2);
+        cache.finish(first(&cache, "large"), success(vec![0; MAX_BYTES]));
+        first(&cache, "next");
+        assert!(cache.state.lock().bytes < 1000, "{}", cache.state.lock().bytes);
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_client::{Consumer, Error};
-use strandline_limits::{Affected, Bottleneck, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Limit, Owner};
 use tokio::time::Instant;
 
 /// Timeout for leaving a group. After it, the member's session expires on its own.
@@ -66,14 +66,14 @@ impl Instances {
         Instances { max, idle, kept: Mutex::default(), next: AtomicU64::new(1), reporter }
     }
 
-    /// Adds a consumer of the caller and returns its id. `now_ms` makes the id differ from those issued
+    /// Adds a consumer of the caller and returns its id. `wall_ms` makes the id differ from those issued
     /// before a restart.
     pub(crate) fn keep(
         &self,
         group: &str,
         consumer: Consumer,
         topics: Vec<String>,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<String, Problem> {
         let mut kept = self.kept.lock();
         let owner = access::principal();
@@ -83,7 +83,7 @@ impl Instances {
             self.reporter.refused(|| Bottleneck {
                 limit: Limit::HttpConsumers,
                 owner: largest_owner(&kept),
-                affected: Affected::Group(group.into()),
+                affected: AffectedClients::Group(group.into()),
             });
             let detail = match free {
                 0 => format!(
@@ -98,7 +98,7 @@ impl Instances {
                 .hint("delete unused consumers, or use another gateway")
                 .retry_after(SWEEP));
         }
-        let id = format!("{now_ms:x}-{}", self.next.fetch_add(1, Ordering::Relaxed));
+        let id = format!("{wall_ms:x}-{}", self.next.fetch_add(1, Ordering::Relaxed));
         let consumer = tokio::sync::Mutex::new(Some(consumer));
         let used = Mutex::new(Instant::now());
         let instance = Arc::new(Instance { consumer, owner, topics, used, next_error: Mutex::default() });

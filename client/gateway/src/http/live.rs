@@ -28,7 +28,7 @@ const MOST: usize = 1000;
 /// Maximum number of prefixes that a list of topics leaves out.
 const MAX_EXCLUDED: usize = 20;
 /// Sent once per stream: a browser that loses the connection reconnects after this many milliseconds.
-const COME_BACK: &[u8] = b"retry: 1000\n\n";
+const RECONNECT_DELAY: &[u8] = b"retry: 1000\n\n";
 const SOON: Duration = Duration::from_secs(1);
 
 /// Follow the cluster live
@@ -65,7 +65,7 @@ pub(crate) async fn stream(
         Some((Ok::<Bytes, Infallible>(messages), viewer))
     });
     let messages = messages.take_until(access::until_refused(app, headers, AclOperation::Describe));
-    let body = stream::iter([Ok(Bytes::from_static(COME_BACK))]).chain(messages);
+    let body = stream::iter([Ok(Bytes::from_static(RECONNECT_DELAY))]).chain(messages);
     let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")];
     // Tells proxies such as nginx not to buffer the stream.
     Ok((headers, [("x-accel-buffering", "no")], Body::from_stream(body)).into_response())

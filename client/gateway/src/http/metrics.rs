@@ -2,7 +2,7 @@
 //! Prometheus.
 
 use crate::app::AppState;
-use crate::metrics::AnsweredRequest;
+use crate::metrics::CompletedRequest;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Method};
@@ -75,7 +75,7 @@ pub(super) async fn counted<F: Future<Output = Response>>(
         span.record("otel.status_code", "ERROR");
     }
     let sent = response.body().size_hint().exact().unwrap_or(0);
-    app.meters.answered(&AnsweredRequest {
+    app.meters.count_request(&CompletedRequest {
         method: &method,
         route: route.as_ref().map(MatchedPath::as_str),
         status: response.status(),

@@ -1,4 +1,4 @@
-//! The HTTP routes, and what they share.
+//! The HTTP routes and their shared middleware.
 
 pub(crate) mod access;
 mod admin;
@@ -10,7 +10,6 @@ mod consume;
 mod cut_off;
 mod dashboard;
 pub(crate) mod declaration;
-mod declared;
 pub(crate) mod decompression;
 mod docs;
 mod document;
@@ -25,6 +24,7 @@ mod live;
 pub mod logs;
 mod metrics;
 pub(crate) mod nesting;
+mod option_checks;
 pub mod problem;
 mod produce;
 mod queues;
@@ -40,7 +40,7 @@ mod typed;
 mod upload;
 mod values;
 
-pub use declared::no_body;
+pub use option_checks::no_body;
 
 use crate::app::AppState;
 use crate::extension::GatewayExtension;
@@ -115,8 +115,8 @@ pub fn routes(app: AppState) -> Router {
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
         .layer(axum::middleware::from_fn_with_state(
-            declared::Declared::new(app.host.extensions.clone()),
-            declared::checked,
+            option_checks::DeclaredInputs::new(app.host.extensions.clone()),
+            option_checks::checked,
         ))
         .layer(axum::middleware::from_fn_with_state(quota::Quotas::new(app.clone()), quota::throttled))
         .layer(axum::middleware::from_fn_with_state(app.clone(), admitted))

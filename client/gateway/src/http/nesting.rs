@@ -1,5 +1,5 @@
-//! Checks for JSON that is valid but that many parsers reject. Embedded in a response, it would make the whole
-//! answer unreadable, so it is returned as text instead. Pure.
+//! Checks for JSON that is valid but that many parsers reject. Embedded in a response, it would make the whole response
+//! unreadable, so it is returned as text instead. Pure.
 
 /// Maximum nesting depth that is returned as JSON. `jq` accepts 256 levels, Python about 1 000, serde_json
 /// 128; the response adds a few more levels.

@@ -19,8 +19,7 @@ use strandline_operations::{OperationCause, OperationError};
 ///  "detail":"topic orders does not exist","hint":"create it: POST /v1/topics"}
 /// ```
 ///
-/// Answers with 429 or 5xx have the member `may_have_happened`: `false` is a promise that nothing was
-/// written.
+/// Responses with 429 or 5xx have the member `may_have_happened`: `false` is a promise that nothing was written.
 #[derive(Clone, Debug, Serialize)]
 #[serde(transparent)]
 pub struct Problem(Box<Document>);
@@ -199,13 +198,14 @@ const NOT_ALLOWED: &str = "#gateway-not-allowed";
 /// Hint for when the cluster refuses the login of the gateway.
 pub(crate) const LOGIN_OF_GATEWAY: &str =
     "start the gateway with valid credentials, for example --client-config FILE";
-/// Hint for when the gateway lacks a right.
-pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and \
+/// Hint for when the gateway lacks a permission.
+pub(crate) const PERMISSIONS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and \
                                             cluster-action on the cluster to check its callers: \
                                             strandline acl add --user GATEWAY --cluster --allow \
                                             cluster-action";
 
-/// Whether the cluster refuses the gateway itself. The rights of callers are checked before the gateway acts for them.
+/// Whether the cluster refuses the gateway itself. The permissions of callers are checked before the gateway acts for
+/// them.
 pub(crate) fn refuses_gateway(error: &Error) -> bool {
     *error.kind() == ErrorKind::Authentication || error.reason() == Some(Reason::AccessDenied)
 }
@@ -257,7 +257,7 @@ fn of_code(code: ErrorCode) -> (StatusCode, &'static str, Option<&'static str>) 
         E::UnknownTopicOrPartition => {
             (S::NOT_FOUND, "unknown-topic", Some("create the topic with POST /v1/topics, or check its name"))
         }
-        E::AccessDenied => (S::SERVICE_UNAVAILABLE, "gateway-not-allowed", Some(RIGHTS_OF_GATEWAY)),
+        E::AccessDenied => (S::SERVICE_UNAVAILABLE, "gateway-not-allowed", Some(PERMISSIONS_OF_GATEWAY)),
         E::GroupNotFound => (S::NOT_FOUND, "unknown-group", None),
         E::NodeNotFound => (S::NOT_FOUND, "unknown-node", None),
         E::OffsetOutOfRange => (S::RANGE_NOT_SATISFIABLE, "offset-out-of-range", None),
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_that_lacks_a_right_does_not_blame_its_callers() {
+    fn a_gateway_that_lacks_a_permission_does_not_blame_its_callers() {
         let (status, kind, hint) = of_code(ErrorCode::AccessDenied);
         assert_eq!((status, kind), (StatusCode::SERVICE_UNAVAILABLE, "gateway-not-allowed"));
         assert!(hint.unwrap().contains("--allow cluster-action"));

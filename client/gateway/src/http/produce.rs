@@ -23,7 +23,7 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::extension::Rejections;
 use crate::input::otlp;
 use crate::private_producers::topics_of;
-use crate::writing::{self, WriteFailure, Written};
+use crate::writing::{self, WriteFailure, WriteResult};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -34,9 +34,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::schemas::codec::Part;
 use strandline_client::{Delivery, Error, ErrorCode, TopicDescription};
-use strandline_limits::aside;
-use strandline_operations::Draft;
-use strandline_operations::event::{self, Event, EventBody, Unencoded};
+use strandline_limits::offload;
+use strandline_operations::RecordDraft;
+use strandline_operations::event::{self, Event, EventBody, UnencodedPart};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -99,18 +99,18 @@ struct Target {
     is_named: bool,
     content: Content,
     is_atomic: bool,
-    in_query: InQuery,
+    in_query: MisplacedMembers,
 }
 
 /// The members of an event that the query names, where they have no effect. Others, such as `timestamp`, are common in
 /// signed addresses.
 #[derive(Clone, Copy, Debug, Default)]
-struct InQuery {
+struct MisplacedMembers {
     key: bool,
     partition: bool,
 }
 
-impl InQuery {
+impl MisplacedMembers {
     /// Refuses an event that relies on the query.
     fn check(self, event: &Event<'_>) -> Result<(), String> {
         let member = if self.key && !event.has_key() {
@@ -188,7 +188,7 @@ pub(crate) async fn produce(
         Some(topic) => topic.into(),
         None => app.default_topic().clone(),
     };
-    answer(
+    respond(
         app,
         Target {
             topic,
@@ -196,7 +196,7 @@ pub(crate) async fn produce(
             is_named,
             content: params.body,
             is_atomic: params.atomic,
-            in_query: InQuery::default(),
+            in_query: MisplacedMembers::default(),
         },
         request,
     )
@@ -224,7 +224,7 @@ pub(crate) async fn produce_to(
     Upload(request): Upload,
 ) -> Response {
     let names = |member: &str| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(member));
-    let in_query = InQuery { key: names("key"), partition: names("partition") };
+    let in_query = MisplacedMembers { key: names("key"), partition: names("partition") };
     let target = Target {
         topic: topic.into(),
         is_fixed: true,
@@ -233,7 +233,7 @@ pub(crate) async fn produce_to(
         is_atomic: params.atomic,
         in_query,
     };
-    answer(app, target, request).await
+    respond(app, target, request).await
 }
 
 /// Write logs of OpenTelemetry to a topic
@@ -259,12 +259,12 @@ pub(crate) async fn export_logs(
         is_named: true,
         content: Content::Logs,
         is_atomic: false,
-        in_query: InQuery::default(),
+        in_query: MisplacedMembers::default(),
     };
-    in_any_encoding(&app, request, |request| answer(app.clone(), target, request)).await
+    in_any_encoding(&app, request, |request| respond(app.clone(), target, request)).await
 }
 
-async fn answer(app: AppState, target: Target, request: WriteRequest) -> Response {
+async fn respond(app: AppState, target: Target, request: WriteRequest) -> Response {
     let arrived = Instant::now();
     let meters = app.clone();
     let outcome = match key_of(&request.headers) {
@@ -321,18 +321,18 @@ async fn carry_out(app: &AppState, target: &Target, mut request: WriteRequest) -
 
 /// The records of a request that may be written.
 struct CheckedRequest {
-    records: Vec<Draft>,
-    /// The request has a single event, which is answered without `results`.
+    records: Vec<RecordDraft>,
+    /// The request has a single event, whose response has no `results`.
     single: bool,
     rejections: Rejections,
 }
 
 /// Parses, admits, encodes and screens the records of a request.
 async fn check(app: &App, target: &Target, request: &mut WriteRequest) -> Result<CheckedRequest, Problem> {
-    let Parsed { mut records, single, partitions, unencoded } =
-        aside::run_if(request.is_large(), async { parse(target, &request.headers, &request.body) }).await?;
+    let ParsedRequest { mut records, single, partitions, unencoded } =
+        offload::run_if(request.is_large(), async { parse(target, &request.headers, &request.body) }).await?;
     // Records repeat the resource of an export, the header of a table, or the name of a header.
-    app.count_expansion(request, records.iter().map(Draft::bytes).sum())?;
+    app.count_expansion(request, records.iter().map(RecordDraft::bytes).sum())?;
     app.admission.redirect(&mut request.permit, topics_of(&records))?;
     // Consecutive records nearly always have the same topic, which is then looked up once.
     let mut looked = None;
@@ -350,7 +350,7 @@ async fn check(app: &App, target: &Target, request: &mut WriteRequest) -> Result
     // Events of this API name their headers themselves.
     if wants_ids && (target.content != Content::Events || cloudevents::mode(&request.headers) != Ok(None)) {
         let assign = async { sender_id::assign(&request.headers, &request.body, &mut records) };
-        aside::run_if(request.is_large(), assign).await;
+        offload::run_if(request.is_large(), assign).await;
     }
     let records = typed::encode(app, records, unencoded, single).await?;
     let mut rejections = Rejections::new();
@@ -375,17 +375,17 @@ async fn check_partition(app: &App, topic: &TopicDescription, partition: i32) ->
 }
 
 /// The records of a request.
-struct Parsed {
-    records: Vec<Draft>,
-    /// The request has a single event, which is answered without `results`.
+struct ParsedRequest {
+    records: Vec<RecordDraft>,
+    /// The request has a single event, whose response has no `results`.
     single: bool,
     /// The highest partition that events name, by topic.
     partitions: BTreeMap<Arc<str>, i32>,
     /// Keys and values with a schema, which their records still lack, with the index of the record.
-    unencoded: Vec<(usize, Unencoded)>,
+    unencoded: Vec<(usize, UnencodedPart)>,
 }
 
-fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, Problem> {
+fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<ParsedRequest, Problem> {
     let topic = &target.topic;
     let mut partitions = BTreeMap::new();
     let mut unencoded = Vec::new();
@@ -397,26 +397,31 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
     };
     if target.content == Content::Value {
         let Values { values, is_single } = values::split(headers, &text_of(headers, body)?).map_err(wrong)?;
-        let records = values.into_iter().map(|value| Draft::to(topic.clone()).value(value));
-        return Ok(Parsed { records: records.collect(), single: is_single, partitions, unencoded });
+        let records = values.into_iter().map(|value| RecordDraft::to(topic.clone()).value(value));
+        return Ok(ParsedRequest { records: records.collect(), single: is_single, partitions, unencoded });
     }
     if target.content == Content::Logs {
         let logs = log_records(&text_of(headers, body)?)
             .map_err(|why| Problem::invalid(why).hint("nothing was written"))?;
-        let records = logs.into_iter().map(|log| Draft::to(topic.clone()).value(log));
-        return Ok(Parsed { records: records.collect(), single: false, partitions, unencoded });
+        let records = logs.into_iter().map(|log| RecordDraft::to(topic.clone()).value(log));
+        return Ok(ParsedRequest { records: records.collect(), single: false, partitions, unencoded });
     }
     let mode = cloudevents::mode(headers)
         .map_err(|why| Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", why))?;
     if mode == Some(cloudevents::Mode::Binary) {
         // The body is opaque data, so it is not decoded as text.
         let records = cloudevents::records(cloudevents::Mode::Binary, headers, body, topic).map_err(wrong)?;
-        return Ok(Parsed { records, single: true, partitions, unencoded });
+        return Ok(ParsedRequest { records, single: true, partitions, unencoded });
     }
     let body = &text_of(headers, body)?;
     if let Some(mode) = mode {
         let records = cloudevents::records(mode, headers, body, topic).map_err(wrong)?;
-        return Ok(Parsed { records, single: mode != cloudevents::Mode::Batch, partitions, unencoded });
+        return Ok(ParsedRequest {
+            records,
+            single: mode != cloudevents::Mode::Batch,
+            partitions,
+            unencoded,
+        });
     }
     let kind = essence(headers);
     let mut lines = matches!(&*kind, "application/x-ndjson" | "application/ndjson" | "application/jsonl");
@@ -459,7 +464,7 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
             (records.collect::<Result<_, _>>()?, false)
         }
     };
-    Ok(Parsed { records, single, partitions, unencoded })
+    Ok(ParsedRequest { records, single, partitions, unencoded })
 }
 
 /// The log records of an export, as JSON.
@@ -482,7 +487,12 @@ fn log_records(body: &[u8]) -> Result<Vec<String>, String> {
 
 /// Builds the response to a batch from the outcomes of the records that were not rejected. It is a success only if every
 /// record was written, or, for an export of logs, written or rejected.
-fn batch_outcome(app: &App, target: &Target, outcomes: Vec<Written>, mut rejections: Rejections) -> Outcome {
+fn batch_outcome(
+    app: &App,
+    target: &Target,
+    outcomes: Vec<WriteResult>,
+    mut rejections: Rejections,
+) -> Outcome {
     let count = outcomes.len() + rejections.len();
     let reasons = rejections.values().map(Problem::message).collect::<Vec<_>>();
     let mut outcomes = outcomes.into_iter();
@@ -564,7 +574,7 @@ mod tests {
             is_named: true,
             content: Content::Logs,
             is_atomic: false,
-            in_query: InQuery::default(),
+            in_query: MisplacedMembers::default(),
         };
         assert!(check(&app, &target, &mut request).await.is_err());
         assert!(app.admission.in_use().bytes > 100_000);

@@ -41,7 +41,7 @@ pub(super) struct HasQuota;
 
 /// Marks a response with the bytes that were read for it. They count if they exceed its body.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Scanned(pub(super) u64);
+pub(super) struct ScannedBytes(pub(super) u64);
 
 type Owner = (Arc<str>, Traffic);
 
@@ -165,7 +165,7 @@ pub(super) async fn throttled(
     if !has_quota {
         return response;
     }
-    let scanned = response.extensions().get::<Scanned>().map(|scanned| scanned.0);
+    let scanned = response.extensions().get::<ScannedBytes>().map(|scanned| scanned.0);
     if usage == Some(Usage::Deliver) || scanned.is_some() {
         // The work is done. The locks of delivered events run, so their response does not wait for a node.
         tokio::spawn(async move { account.count(Stage::After, bytes.max(scanned.unwrap_or(0))).await });

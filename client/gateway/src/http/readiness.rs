@@ -7,10 +7,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// Results younger than this are reused, so frequent probes do not become frequent requests to the cluster.
-pub(crate) const FRESH: Duration = Duration::from_secs(1);
+pub(crate) const RESULT_TTL: Duration = Duration::from_secs(1);
 /// Time to wait for the cluster; longer than an election.
-const PATIENCE: Duration = Duration::from_secs(3);
-const AGAIN: Duration = Duration::from_millis(200);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const MAY_NOT_DESCRIBE: &str = "the gateway's own user needs this permission: strandline acl add --user GATEWAY --cluster --allow describe";
 const CHECK_ADDRESSES: &str = "give the gateway a listener whose advertised addresses it can reach; `strandline cluster doctor` checks them";
 
@@ -32,31 +32,31 @@ impl Readiness {
     /// Why the cluster cannot serve.
     pub(crate) async fn check(&self, client: &Client) -> Result<(), NotReady> {
         let mut last = self.0.lock().await;
-        let patient = match &*last {
-            Some((at, found)) if at.elapsed() < FRESH => return found.clone(),
+        let may_retry = match &*last {
+            Some((at, found)) if at.elapsed() < RESULT_TTL => return found.clone(),
             // The first request waits for an election to end. Until the cluster is ready again, later requests
             // fail at once.
             known => !matches!(known, Some((_, Err(_)))),
         };
-        let found = agreement(client, patient).await;
+        let found = agreement(client, may_retry).await;
         *last = Some((Instant::now(), found.clone()));
         found
     }
 }
 
-/// Checks that a node has a confirmed majority, which an isolated one does not. With `patient`, retries until
-/// [`PATIENCE`] has passed.
-async fn agreement(client: &Client, patient: bool) -> Result<(), NotReady> {
+/// Checks that a node has a confirmed majority, which an isolated one does not. With `may_retry`, retries until
+/// [`CLUSTER_TIMEOUT`] has passed.
+async fn agreement(client: &Client, may_retry: bool) -> Result<(), NotReady> {
     let no_majority =
         |why| NotReady { why, hint: "a majority of the nodes must be running; try again in a moment" };
-    let mut last = no_majority(format!("no node responded within {PATIENCE:?}"));
+    let mut last = no_majority(format!("no node responded within {CLUSTER_TIMEOUT:?}"));
     let agreed = async {
         loop {
             match client.admin().cluster_status().await {
                 Ok(status) if status.confirmed => {
                     let unreachable = |why| NotReady { why, hint: CHECK_ADDRESSES };
                     last = unreachable(format!(
-                        "no node responded at its advertised address within {PATIENCE:?}"
+                        "no node responded at its advertised address within {CLUSTER_TIMEOUT:?}"
                     ));
                     match reach_any(client, &status.brokers).await {
                         Ok(()) => return Ok(()),
@@ -77,22 +77,23 @@ async fn agreement(client: &Client, patient: bool) -> Result<(), NotReady> {
                 }
                 Err(error) => last = no_majority(error.to_string()),
             }
-            if !patient {
+            if !may_retry {
                 return Err(last.clone());
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    let agreed = tokio::time::timeout(PATIENCE, agreed).await;
+    let agreed = tokio::time::timeout(CLUSTER_TIMEOUT, agreed).await;
     agreed.unwrap_or(Err(last))
 }
 
-/// Succeeds as soon as one node answers at the address to which records would go. The bootstrap address does not show that.
+/// Succeeds as soon as one node responds at the address to which records would go. The bootstrap address does not show
+/// that.
 async fn reach_any(client: &Client, brokers: &[Broker]) -> Result<(), Error> {
     let admin = client.admin();
     let reachable = brokers.iter().filter(|broker| !broker.grpc.is_empty());
     let asked: Vec<_> =
-        reachable.map(|broker| Box::pin(admin.node_view(&broker.grpc, false, PATIENCE))).collect();
+        reachable.map(|broker| Box::pin(admin.node_view(&broker.grpc, false, CLUSTER_TIMEOUT))).collect();
     if asked.is_empty() {
         return Ok(());
     }

@@ -30,11 +30,11 @@ const MARK: u8 = 0xff;
 
 thread_local! {
     /// The state of the running [`json`]. serde passes no context to the values that it serializes.
-    static DEFERRED: RefCell<Option<Deferred>> = const { RefCell::new(None) };
+    static DEFERRED: RefCell<Option<DeferredFields>> = const { RefCell::new(None) };
 }
 
 #[derive(Default)]
-struct Deferred {
+struct DeferredFields {
     copied_bytes: usize,
     fields: Vec<Section>,
 }
@@ -85,9 +85,9 @@ fn defer(bytes: &Bytes, form: Form) -> bool {
 }
 
 /// Writes a [`MARK`] for a byte array. Responses have no other ones than deferred fields.
-struct Marking;
+struct MarkFormatter;
 
-impl serde_json::ser::Formatter for Marking {
+impl serde_json::ser::Formatter for MarkFormatter {
     fn write_byte_array<W: ?Sized + io::Write>(&mut self, writer: &mut W, _: &[u8]) -> io::Result<()> {
         writer.write_all(&[b'"', MARK, b'"'])
     }
@@ -144,25 +144,25 @@ pub(super) fn has_controls(bytes: &[u8]) -> bool {
 }
 
 /// The body of a response.
-pub(super) struct Encoded {
+pub(super) struct EncodedJson {
     sections: VecDeque<Section>,
     bytes: usize,
 }
 
 /// Encodes the body of a response.
-pub(super) fn json(response: &impl Serialize) -> Encoded {
+pub(super) fn json(response: &impl Serialize) -> EncodedJson {
     let mut json = Vec::with_capacity(128);
-    DEFERRED.set(Some(Deferred::default()));
-    let written = response.serialize(&mut serde_json::Serializer::with_formatter(&mut json, Marking));
+    DEFERRED.set(Some(DeferredFields::default()));
+    let written = response.serialize(&mut serde_json::Serializer::with_formatter(&mut json, MarkFormatter));
     let deferred = DEFERRED.take().unwrap_or_default();
     written.expect("responses have only texts as names");
     // The budget counts the length.
     json.shrink_to_fit();
-    Encoded::new(json.into(), deferred.fields)
+    EncodedJson::new(json.into(), deferred.fields)
 }
 
-impl Encoded {
-    fn new(mut json: Bytes, fields: Vec<Section>) -> Encoded {
+impl EncodedJson {
+    fn new(mut json: Bytes, fields: Vec<Section>) -> EncodedJson {
         let mut sections = VecDeque::with_capacity(2 * fields.len() + 1);
         for field in fields {
             let at = memchr::memchr(MARK, &json).expect("each deferred field has a mark");
@@ -171,7 +171,7 @@ impl Encoded {
             json = json.slice(at + 1 + quote..);
         }
         sections.push_back(Section { bytes: json, form: Form::Json });
-        Encoded { bytes: sections.iter().map(Section::json_bytes).sum(), sections }
+        EncodedJson { bytes: sections.iter().map(Section::json_bytes).sum(), sections }
     }
 
     /// Bytes that are not sent yet.
@@ -191,19 +191,19 @@ impl Encoded {
 }
 
 /// A response that holds its `memory` until the body is written, and its `permit` until the server has taken the body.
-pub(super) fn records_response(json: Encoded, memory: Reservation, permit: Permit) -> Response {
-    let mut response = Response::new(Body::new(Sending { json, memory: memory.send(), _permit: permit }));
+pub(super) fn records_response(json: EncodedJson, memory: Reservation, permit: Permit) -> Response {
+    let mut response = Response::new(Body::new(RecordsBody { json, memory: memory.send(), _permit: permit }));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-struct Sending {
-    json: Encoded,
+struct RecordsBody {
+    json: EncodedJson,
     memory: Option<InFlight>,
     _permit: Permit,
 }
 
-impl http_body::Body for Sending {
+impl http_body::Body for RecordsBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -211,7 +211,7 @@ impl http_body::Body for Sending {
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Sending { json, memory, .. } = self.get_mut();
+        let RecordsBody { json, memory, .. } = self.get_mut();
         let piece = json.next_piece().map(|piece| match memory {
             Some(memory) => memory.attach(piece),
             None => piece,

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use strandline_client::TopicDescription;
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 
 const HEADER: &str = "sender-id";
 /// Headers of a request with the id of a webhook's delivery.
@@ -58,7 +58,7 @@ impl<'de> Deserialize<'de> for Text {
 }
 
 /// Gives the values of one request their identities.
-pub(super) fn assign(headers: &HeaderMap, body: &[u8], records: &mut [Draft]) {
+pub(super) fn assign(headers: &HeaderMap, body: &[u8], records: &mut [RecordDraft]) {
     let delivery = DELIVERY_HEADERS.into_iter().find_map(|name| {
         let value = headers.get(name).filter(|value| !value.is_empty())?;
         Some(format!("{name}:{}", String::from_utf8_lossy(value.as_bytes())))
@@ -102,9 +102,10 @@ mod tests {
 
     fn ids(header: Option<(&'static str, &str)>, values: &[&'static str]) -> Vec<Option<String>> {
         let headers = header.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-        let mut records: Vec<Draft> = values.iter().map(|value| Draft::to("t").value(*value)).collect();
+        let mut records: Vec<RecordDraft> =
+            values.iter().map(|value| RecordDraft::to("t").value(*value)).collect();
         assign(&HeaderMap::from_iter(headers), values.concat().as_bytes(), &mut records);
-        let id = |record: Draft| {
+        let id = |record: RecordDraft| {
             assert_eq!(record.key, record.headers.first().and_then(|header| header.value.clone()));
             record.key.map(|key| String::from_utf8(key.to_vec()).unwrap())
         };

@@ -1,8 +1,8 @@
 //! Topics and cluster status over HTTP.
 
 use super::access;
-use super::declared::{DryRunParams, no_body};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
+use super::option_checks::{DryRunParams, no_body};
 use super::problem::Problem;
 use crate::app::{AppState, check_topic_name};
 use crate::live::Shortfall;

@@ -1,4 +1,4 @@
-//! The body of a request that sends events, out of its wrappings.
+//! Decompresses and unpacks the body of a request that sends events.
 //!
 //! ```text
 //!  body ─► Content-Encoding ─► file (gzip, workbook), by its first bytes ─► form with one field `payload`
@@ -11,13 +11,13 @@ use super::cloudevents::{self, Mode, essence, percent_decode};
 use super::extract::WriteRequest;
 use super::problem::Problem;
 use crate::app::AppState;
-use crate::input::{self, Unpacked, Unreadable};
+use crate::input::{self, UnpackError, UnpackedFile};
 use axum::extract::{FromRequest, Request};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
-use strandline_limits::aside;
+use strandline_limits::offload;
 
 /// An admitted request whose body is unpacked. A workbook has become `text/csv`; the query parameter `sheet` names
 /// its sheet.
@@ -33,7 +33,7 @@ enum Coding {
 }
 
 impl Coding {
-    /// Removes the header, and returns what it says.
+    /// Removes the header, and returns its value.
     fn take(headers: &mut HeaderMap) -> Result<Coding, Problem> {
         let Some(value) = headers.remove(CONTENT_ENCODING) else { return Ok(Coding::Identity) };
         match value.as_bytes().trim_ascii().to_ascii_lowercase().as_slice() {
@@ -58,7 +58,7 @@ impl FromRequest<AppState> for Upload {
         let sheet = sheet.filter(|sheet| !sheet.is_empty());
         let mut request = WriteRequest::read(request, app).await?;
         if coding != Coding::Identity || sheet.is_some() || input::is_packed(&request.body) {
-            let work = aside::run(async {
+            let work = offload::run(async {
                 let most = app.config.max_body_bytes;
                 unpack(&mut request.headers, &mut request.body, coding, sheet.as_deref(), most)?;
                 app.admission.grow(&mut request.permit, request.body.len())
@@ -92,7 +92,7 @@ fn unpack(
     coding: Coding,
     sheet: Option<&str>,
     most: usize,
-) -> Result<(), Unreadable> {
+) -> Result<(), UnpackError> {
     match coding {
         Coding::Identity => {}
         Coding::Gzip => *body = input::decompress(MultiGzDecoder::new(&body[..]), most)?.into(),
@@ -103,8 +103,8 @@ fn unpack(
     }
     match input::unpack(body, sheet, most)? {
         None => {}
-        Some(Unpacked::Bytes(plain)) => *body = plain.into(),
-        Some(Unpacked::Table(text)) => {
+        Some(UnpackedFile::Bytes(plain)) => *body = plain.into(),
+        Some(UnpackedFile::Table(text)) => {
             *body = text.into();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/csv"));
         }
@@ -122,14 +122,14 @@ fn payload_of_form(headers: &HeaderMap, body: &[u8]) -> Option<String> {
     percent_decode(&encoded.replace('+', " ")).ok().filter(|json| json.trim_start().starts_with('{'))
 }
 
-impl From<Unreadable> for Problem {
-    fn from(why: Unreadable) -> Problem {
+impl From<UnpackError> for Problem {
+    fn from(why: UnpackError) -> Problem {
         let detail = format!("the body: {why}");
         match why {
-            Unreadable::TooLarge(_) => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
+            UnpackError::TooLarge(_) => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
                 .hint("nothing was written; split the file, use `strandline produce`, or raise http.max.body.bytes"),
-            Unreadable::Invalid(_) => Problem::invalid(detail).hint("nothing was written"),
-            Unreadable::Sheet(_) => {
+            UnpackError::Invalid(_) => Problem::invalid(detail).hint("nothing was written"),
+            UnpackError::Sheet(_) => {
                 Problem::invalid(detail).hint("nothing was written; name the sheet, as in ?sheet=NAME")
             }
         }

@@ -25,8 +25,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const GROUPS_PER_SECOND: usize = 200;
 
 /// Runs until there are no viewers or the gateway stops.
-pub(super) async fn collect(running: super::Running) {
-    let live = running.live.clone();
+pub(super) async fn collect(guard: super::RunGuard) {
+    let live = guard.live.clone();
     tracing::debug!("collecting live data for the dashboard");
     tokio::select! {
         biased;
@@ -60,7 +60,7 @@ fn every(period: Duration) -> tokio::time::Interval {
 
 /// Reads the cluster view; `None` if the run has ended.
 fn read<T>(live: &Live, query: impl FnOnce(&ClusterView) -> T) -> Option<T> {
-    live.shared.lock().run.as_ref().map(|run| query(&run.cluster))
+    live.state.lock().run.as_ref().map(|run| query(&run.cluster))
 }
 
 fn publish_change(live: &Live, change: impl FnOnce(&mut ClusterView) -> Option<Vec<u8>>) {
@@ -74,7 +74,7 @@ async fn poll_nodes(live: &Live) {
     loop {
         times.tick().await;
         let Some(known) = read(live, ClusterView::addresses) else { return };
-        // If no node is known or none of them answers, try the bootstrap addresses.
+        // If no node is known or none of them responds, try the bootstrap addresses.
         let responses = stream::iter(known.clone())
             .map(|(id, address)| {
                 let admin = &admin;
@@ -113,7 +113,7 @@ fn view(response: strandline_client::Result<NodeView>) -> Result<NodeView, NodeE
     })
 }
 
-/// Asks the doctor again and again, and soon after a change of the cluster.
+/// Runs the doctor periodically, and soon after a change of the cluster.
 async fn diagnose(live: &Live) {
     // The doctor's many queries would delay the first lists of a large cluster.
     let _ = tokio::time::timeout(TICK, live.wait_until(|run| run.received.all)).await;

@@ -71,7 +71,7 @@ pub(super) enum EventKind {
 
 /// Events by kind.
 #[derive(Default)]
-struct Found {
+struct EventsByKind {
     topics: Vec<EventKind>,
     elections: Vec<EventKind>,
     isrs: Vec<EventKind>,
@@ -82,7 +82,7 @@ pub(super) fn of_topics(
     before: &BTreeMap<Arc<str>, TopicDescription>,
     now: &BTreeMap<Arc<str>, TopicDescription>,
 ) -> Vec<EventKind> {
-    let mut found = Found::default();
+    let mut found = EventsByKind::default();
     let topic = |topic: &Arc<str>, state| EventKind::Topic { topic: topic.clone(), state };
     for (name, old) in before {
         match now.get(name) {
@@ -107,7 +107,7 @@ pub(super) fn of_topics(
     all
 }
 
-impl Found {
+impl EventsByKind {
     fn compare(&mut self, name: &Arc<str>, old: &TopicDescription, new: &TopicDescription) {
         for (was, is) in old.partitions.iter().zip(&new.partitions) {
             if is.leader_epoch > was.leader_epoch {

@@ -7,7 +7,7 @@ use strandline_client::{Diagnosis, NodeFault, NodeState, StopCheck};
 const MAX_FINDINGS: usize = 20;
 const MAX_MOVES: usize = 20;
 
-/// Adds what a node reports about itself.
+/// Adds a node's report about itself.
 pub(super) fn complete(node: &mut Node, diagnosis: &Diagnosis) {
     let Some(status) = diagnosis.nodes.iter().find(|status| status.id == node.id) else { return };
     (node.cordoned, node.standby) = (status.cordoned, status.standby);

@@ -1,6 +1,6 @@
 //! Counters of this gateway.
 
-use crate::metrics::{AnsweredRequest, Counts, HttpMeters, Latency};
+use crate::metrics::{CompletedRequest, HttpMeters, Latency, LatencyCounts};
 use axum::http::StatusCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,13 +33,13 @@ pub(super) struct Reading {
     pub(super) refused: u64,
     pub(super) http_in: u64,
     pub(super) http_out: u64,
-    pub(super) produce: Counts,
+    pub(super) produce: LatencyCounts,
     /// Time from the arrival of ingested events until they are durable; empty if ingestion is disabled.
-    pub(super) ingest: Counts,
+    pub(super) ingest: LatencyCounts,
 }
 
 impl Meters {
-    pub(crate) fn answered(&self, request: &AnsweredRequest<'_>) {
+    pub(crate) fn count_request(&self, request: &CompletedRequest<'_>) {
         let status = request.status;
         self.http.count(request);
         self.requests.fetch_add(1, Ordering::Relaxed);

@@ -42,7 +42,7 @@ pub(crate) use documents::{
 pub(crate) use meters::Meters;
 
 use crate::extension::GatewayExtension;
-use crate::http::access::Via;
+use crate::http::access::RequestListener;
 use bytes::Bytes;
 use committed::Commits;
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ pub(crate) struct Live {
     client: Client,
     meters: Arc<Meters>,
     extensions: Vec<Arc<dyn GatewayExtension>>,
-    shared: Mutex<Shared>,
+    state: Mutex<LiveState>,
     /// Changes with every message, and whenever the collector has received data.
     changes: watch::Sender<u64>,
     viewers: Arc<Semaphore>,
@@ -76,7 +76,7 @@ pub(crate) struct Live {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct LiveState {
     run: Option<Run>,
     /// Time at which data was last requested.
     last_request: Option<Instant>,
@@ -84,7 +84,7 @@ struct Shared {
     unwatched: Traffic,
 }
 
-impl Shared {
+impl LiveState {
     /// Discards the run's data, except for the traffic.
     fn end_run(&mut self) {
         if let Some(run) = self.run.take() {
@@ -100,12 +100,12 @@ struct Run {
     cluster: ClusterView,
     /// Whether the nodes were queried at least once, successfully or not.
     nodes_polled: bool,
-    received: Received,
+    received: ReceivedData,
 }
 
 /// Kinds of data that were queried at least once, successfully or not.
 #[derive(Clone, Copy, Debug, Default)]
-struct Received {
+struct ReceivedData {
     ends: bool,
     groups: bool,
     /// Both of the above, and the lag was computed from them.
@@ -114,16 +114,16 @@ struct Received {
 
 /// Guard of a collector task. Dropping it ends the run, however the task ends.
 #[derive(Debug)]
-struct Running {
+struct RunGuard {
     live: Arc<Live>,
     run: u64,
 }
 
-impl Drop for Running {
+impl Drop for RunGuard {
     fn drop(&mut self) {
-        let mut shared = self.live.shared.lock();
-        if shared.run.as_ref().is_some_and(|run| run.ring.run() == self.run) {
-            shared.end_run();
+        let mut state = self.live.state.lock();
+        if state.run.as_ref().is_some_and(|run| run.ring.run() == self.run) {
+            state.end_run();
         }
     }
 }
@@ -133,7 +133,7 @@ impl Drop for Running {
 pub(crate) struct Viewer {
     live: Arc<Live>,
     position: Position,
-    via: Via,
+    request_listener: RequestListener,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -147,7 +147,7 @@ impl Live {
             client,
             meters,
             extensions,
-            shared: Mutex::default(),
+            state: Mutex::default(),
             changes: watch::Sender::default(),
             viewers: Arc::new(Semaphore::new(MAX_VIEWERS)),
             stop: CancellationToken::new(),
@@ -170,15 +170,15 @@ impl Live {
     }
 
     fn is_collecting(&self) -> bool {
-        self.shared.lock().run.is_some()
+        self.state.lock().run.is_some()
     }
 
     fn with_traffic<T>(&self, change: impl FnOnce(&mut Traffic) -> T) -> T {
-        let mut shared = self.shared.lock();
-        if let Some(run) = &mut shared.run {
+        let mut state = self.state.lock();
+        if let Some(run) = &mut state.run {
             return change(&mut run.cluster.traffic);
         }
-        change(&mut shared.unwatched)
+        change(&mut state.unwatched)
     }
 
     /// Ends the streams, the collector and the sampler.
@@ -188,25 +188,25 @@ impl Live {
 
     /// Records that data was requested, and starts the collector if necessary.
     fn ensure_running(self: &Arc<Self>) {
-        let mut shared = self.shared.lock();
-        shared.last_request = Some(Instant::now());
-        if shared.run.is_none() && !self.stop.is_cancelled() {
+        let mut state = self.state.lock();
+        state.last_request = Some(Instant::now());
+        if state.run.is_none() && !self.stop.is_cancelled() {
             let ring = Ring::new(self.client.fork_seed());
-            let running = Running { live: self.clone(), run: ring.run() };
-            let cluster = ClusterView::new(std::mem::take(&mut shared.unwatched));
-            shared.run = Some(Run { ring, cluster, nodes_polled: false, received: Received::default() });
-            tokio::spawn(collector::collect(running));
+            let guard = RunGuard { live: self.clone(), run: ring.run() };
+            let cluster = ClusterView::new(std::mem::take(&mut state.unwatched));
+            state.run = Some(Run { ring, cluster, nodes_polled: false, received: ReceivedData::default() });
+            tokio::spawn(collector::collect(guard));
         }
     }
 
     /// Whether the collector must stop because there are no viewers. Ends its run, so the next viewer
     /// starts a new run.
     fn stop_if_idle(&self) -> bool {
-        let mut shared = self.shared.lock();
+        let mut state = self.state.lock();
         let idle = self.viewers.available_permits() == MAX_VIEWERS
-            && shared.last_request.is_none_or(|last_request| last_request.elapsed() >= LINGER);
+            && state.last_request.is_none_or(|last_request| last_request.elapsed() >= LINGER);
         if idle || self.stop.is_cancelled() {
-            shared.end_run();
+            state.end_run();
             return true;
         }
         false
@@ -215,8 +215,8 @@ impl Live {
     /// Changes the view, if the collector is still running, and sends the messages that `change` returns
     /// to all viewers.
     fn update(&self, change: impl FnOnce(&mut ClusterView) -> Vec<(&'static str, Vec<u8>)>) {
-        let mut shared = self.shared.lock();
-        let Some(run) = &mut shared.run else { return };
+        let mut state = self.state.lock();
+        let Some(run) = &mut state.run else { return };
         let messages = change(&mut run.cluster);
         if messages.is_empty() {
             return;
@@ -224,21 +224,21 @@ impl Live {
         for (kind, json) in messages {
             run.ring.push(kind, &json);
         }
-        drop(shared);
+        drop(state);
         self.changes.send_modify(|changes| *changes += 1);
     }
 
     fn mark_nodes_polled(&self) {
-        if let Some(run) = &mut self.shared.lock().run {
+        if let Some(run) = &mut self.state.lock().run {
             run.nodes_polled = true;
         }
         self.changes.send_modify(|changes| *changes += 1);
     }
 
     /// Records that data has arrived. The last kind completes the view, so that queries need not wait for a tick.
-    fn mark_received(&self, what: impl FnOnce(&mut Received)) {
+    fn mark_received(&self, what: impl FnOnce(&mut ReceivedData)) {
         let reader = self.extensions.iter().find_map(|extension| extension.reader());
-        if let Some(run) = &mut self.shared.lock().run {
+        if let Some(run) = &mut self.state.lock().run {
             what(&mut run.received);
             if run.received.ends && run.received.groups && !run.received.all {
                 if let Some((name, next)) = &reader {
@@ -256,20 +256,20 @@ impl Live {
     /// Waits until the collector's data meets a condition.
     async fn wait_until(&self, condition: fn(&Run) -> bool) {
         let mut changes = self.changes.subscribe();
-        while !self.shared.lock().run.as_ref().is_some_and(condition) {
+        while !self.state.lock().run.as_ref().is_some_and(condition) {
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Answers a query from the view once it is complete, or after [`FIRST_DATA_TIMEOUT`] from incomplete
-    /// data. `None` if not even the nodes were queried by then.
+    /// Responds to a query from the view once it is complete, or after [`FIRST_DATA_TIMEOUT`] from incomplete data.
+    /// `None` if not even the nodes were queried by then.
     pub(crate) async fn query<T>(self: &Arc<Self>, read: impl Fn(&ClusterView) -> T) -> Option<T> {
         self.ensure_running();
         let complete = self.wait_until(|run| run.received.all);
         let _ = tokio::time::timeout(FIRST_DATA_TIMEOUT, complete).await;
-        self.shared.lock().run.as_ref().filter(|run| run.nodes_polled).map(|run| read(&run.cluster))
+        self.state.lock().run.as_ref().filter(|run| run.nodes_polled).map(|run| read(&run.cluster))
     }
 
     /// Opens a stream that resumes after message `last_id` if that belongs to the current run. `None` if
@@ -278,7 +278,12 @@ impl Live {
         let slot = self.viewers.clone().try_acquire_owned().ok()?;
         self.ensure_running();
         let position = last_id.map_or(Position::Start, Position::parse);
-        Some(Viewer { live: self.clone(), position, via: Via::current(), _slot: slot })
+        Some(Viewer {
+            live: self.clone(),
+            position,
+            request_listener: RequestListener::current(),
+            _slot: slot,
+        })
     }
 }
 
@@ -293,7 +298,7 @@ impl Viewer {
                 return None;
             }
             if let Some(messages) = self.take() {
-                return Some(self.via.in_events(messages));
+                return Some(self.request_listener.in_events(messages));
             }
             live.ensure_running();
             tokio::select! {
@@ -306,8 +311,8 @@ impl Viewer {
     }
 
     fn take(&mut self) -> Option<Bytes> {
-        let shared = self.live.shared.lock();
-        let run = shared.run.as_ref().filter(|run| run.nodes_polled)?;
+        let state = self.live.state.lock();
+        let run = state.run.as_ref().filter(|run| run.nodes_polled)?;
         if let Some(messages) = run.ring.after(&self.position) {
             if messages.is_empty() {
                 return None;
@@ -322,7 +327,7 @@ impl Viewer {
 
 impl Drop for Viewer {
     fn drop(&mut self) {
-        self.live.shared.lock().last_request = Some(Instant::now());
+        self.live.state.lock().last_request = Some(Instant::now());
     }
 }
 

@@ -5,7 +5,7 @@ use super::Live;
 use super::committed::Commits;
 use super::documents::Tick;
 use super::traffic::{ByteCounts, NodeByteCounts};
-use crate::metrics::Counts;
+use crate::metrics::LatencyCounts;
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,7 +56,10 @@ pub(super) async fn read_writes(live: &Live) {
     let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
     let reported = nodes.into_iter().filter_map(|node| {
         let report = node.report?;
-        Some((node.id, [&report.kafka_produce_micros, &report.grpc_produce_micros].map(Counts::from_micros)))
+        Some((
+            node.id,
+            [&report.kafka_produce_micros, &report.grpc_produce_micros].map(LatencyCounts::from_micros),
+        ))
     });
     let reported = reported.collect();
     live.with_traffic(|traffic| traffic.writes.update(reported));

@@ -52,16 +52,16 @@ async fn sample(live: &Live) -> Option<Duration> {
     let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
     let wait = interval(brokers.len(), groups.len(), partitions);
     {
-        let mut shared = live.shared.lock();
-        if shared.run.is_some() {
+        let mut state = live.state.lock();
+        if state.run.is_some() {
             // A viewer has come meanwhile, and its collector may have newer topics.
             return Some(wait);
         }
         if wait > MAX_INTERVAL {
-            shared.unwatched = Traffic::default();
+            state.unwatched = Traffic::default();
             return Some(wait);
         }
-        shared.unwatched.update_topics(&topics);
+        state.unwatched.update_topics(&topics);
     }
     tokio::join!(
         readings::read_extents(live, &brokers, &topics),

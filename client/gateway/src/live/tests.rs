@@ -108,7 +108,7 @@ async fn a_reconnecting_viewer_gets_the_missed_messages() {
 #[tokio::test(start_paused = true)]
 async fn the_collector_stops_some_time_after_the_last_viewer_left() {
     let app = app();
-    let runs = || app.live.shared.lock().run.is_some();
+    let runs = || app.live.state.lock().run.is_some();
     assert!(!runs(), "there was no viewer yet");
     let mut stream = Stream::open(&app, None).await;
     let first = stream.next().await.unwrap();
@@ -161,7 +161,7 @@ async fn viewers_are_limited_and_streams_end_with_the_gateway() {
     }
     drop(streams);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(app.live.shared.lock().run.is_none());
+    assert!(app.live.state.lock().run.is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,7 +178,7 @@ async fn lists_are_served_even_if_the_cluster_is_unreachable() {
     {
         assert_eq!(get(&app, path, &[]).await.status(), StatusCode::BAD_REQUEST, "{path}");
     }
-    assert!(app.live.shared.lock().run.is_some(), "a query starts the collector");
+    assert!(app.live.state.lock().run.is_some(), "a query starts the collector");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,13 +1,13 @@
 //! Latency of the writes of the whole cluster, from the histograms that the nodes report. Pure.
 
-use crate::metrics::Counts;
+use crate::metrics::LatencyCounts;
 use std::collections::BTreeMap;
 
 /// Durations of produce requests over Kafka's protocol and over gRPC.
-pub(super) type ByProtocol = [Counts; 2];
+pub(super) type ByProtocol = [LatencyCounts; 2];
 
 #[derive(Debug, Default)]
-pub(super) struct Writes {
+pub(super) struct WriteLatencies {
     /// The last report of each node.
     reported: BTreeMap<u64, ByProtocol>,
     /// Requests since the last tick; `None` if no report has arrived since.
@@ -16,7 +16,7 @@ pub(super) struct Writes {
     previous: ByProtocol,
 }
 
-impl Writes {
+impl WriteLatencies {
     /// Takes the counts since the start of each node. A node that was missing before adds nothing, because its
     /// requests may be old.
     pub(super) fn update(&mut self, reported: BTreeMap<u64, ByProtocol>) {
@@ -44,8 +44,8 @@ mod tests {
 
     #[test]
     fn only_new_requests_count_also_after_a_restart() {
-        let node = |count: u64| [Counts::from_micros(&[(7, count)].into()), Counts::default()];
-        let mut writes = Writes::default();
+        let node = |count: u64| [LatencyCounts::from_micros(&[(7, count)].into()), LatencyCounts::default()];
+        let mut writes = WriteLatencies::default();
         for (first, second, new) in [(100, 200, 0), (101, 202, 3), (0, 206, 4), (5, 206, 5)] {
             writes.update([(1, node(first)), (2, node(second))].into());
             assert_eq!(writes.take()[0].by_micros().values().sum::<u64>(), new);
@@ -54,9 +54,11 @@ mod tests {
 
     #[test]
     fn a_tick_without_a_report_repeats_the_previous_one_once() {
-        let mut writes = Writes::default();
+        let mut writes = WriteLatencies::default();
         for count in [1_u64, 4] {
-            writes.update([(1, [Counts::from_micros(&[(7, count)].into()), Counts::default()])].into());
+            writes.update(
+                [(1, [LatencyCounts::from_micros(&[(7, count)].into()), LatencyCounts::default()])].into(),
+            );
         }
         for expected in [3_u64, 3, 0] {
             assert_eq!(writes.take()[0].by_micros().values().sum::<u64>(), expected);

@@ -23,8 +23,8 @@ impl Default for Route {
     }
 }
 
-/// An answered request.
-pub(crate) struct AnsweredRequest<'a> {
+/// A request whose response headers are ready.
+pub(crate) struct CompletedRequest<'a> {
     pub(crate) method: &'a Method,
     /// Template of the route; `None` if no route matches.
     pub(crate) route: Option<&'a str>,
@@ -68,12 +68,12 @@ fn status_of(status: StatusCode) -> usize {
 }
 
 impl HttpMeters {
-    pub(crate) fn count(&self, taken: &AnsweredRequest<'_>) {
-        let route = self.route(name_of(taken.method), taken.route.unwrap_or("none"));
-        route.took.record(taken.took);
-        route.responses[status_of(taken.status)].inc();
-        self.received.add(taken.bytes.0);
-        self.sent.add(taken.bytes.1);
+    pub(crate) fn count(&self, request: &CompletedRequest<'_>) {
+        let route = self.route(name_of(request.method), request.route.unwrap_or("none"));
+        route.took.record(request.took);
+        route.responses[status_of(request.status)].inc();
+        self.received.add(request.bytes.0);
+        self.sent.add(request.bytes.1);
     }
 
     fn route(&self, method: &'static str, template: &str) -> Arc<Route> {
@@ -102,10 +102,10 @@ mod tests {
     use super::*;
     use strandline_metrics::Format;
 
-    fn taken(method: &Method, route: Option<&'static str>, status: u16) -> String {
+    fn request(method: &Method, route: Option<&'static str>, status: u16) -> String {
         let meters = HttpMeters::default();
         let status = StatusCode::from_u16(status).unwrap();
-        meters.count(&AnsweredRequest {
+        meters.count(&CompletedRequest {
             method,
             route,
             status,
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_route_and_status() {
-        let text = taken(&Method::POST, Some("/produce"), 429);
+        let text = request(&Method::POST, Some("/produce"), 429);
         for line in [
             "strandline_http_requests_total{method=\"POST\",route=\"/produce\",status=\"429\"} 1\n",
             "strandline_http_request_duration_seconds_count{method=\"POST\",route=\"/produce\"} 1\n",
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn values_chosen_by_clients_do_not_become_labels() {
         let method = Method::from_bytes(b"NOVEL").unwrap();
-        let text = taken(&method, None, 404);
+        let text = request(&method, None, 404);
         assert!(text.contains("{method=\"other\",route=\"none\",status=\"4xx\"} 1\n"), "{text}");
     }
 

@@ -7,7 +7,7 @@ mod gather;
 mod http;
 mod table;
 
-pub(crate) use http::{AnsweredRequest, HttpMeters};
-pub(crate) use strandline_metrics::Counts;
+pub(crate) use http::{CompletedRequest, HttpMeters};
 pub use strandline_metrics::Latency;
+pub(crate) use strandline_metrics::LatencyCounts;
 pub use table::METRICS;

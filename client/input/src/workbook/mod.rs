@@ -10,7 +10,7 @@
 mod cell;
 mod package;
 
-use super::packed::Unreadable::{self, Invalid, TooLarge};
+use super::packed::UnpackError::{self, Invalid, TooLarge};
 use calamine::{DataRef, Reader, SheetType, SheetVisible, Xlsx, XlsxError};
 use cell::Format;
 pub(super) use cell::NUMBER_MARK;
@@ -33,7 +33,7 @@ pub(super) fn table(
     sheet: Option<&str>,
     max_xml: usize,
     max_text: usize,
-) -> Result<Vec<u8>, Unreadable> {
+) -> Result<Vec<u8>, UnpackError> {
     // The libraries do not promise to survive every damaged file.
     let converted = catch_unwind(AssertUnwindSafe(|| {
         let package = Package::unpack(file, max_xml)?;
@@ -46,19 +46,19 @@ pub(super) fn table(
     converted.unwrap_or_else(|_| Err(damaged("it cannot be read")))
 }
 
-fn damaged(cause: impl std::fmt::Display) -> Unreadable {
+fn damaged(cause: impl std::fmt::Display) -> UnpackError {
     let cause: String = cause.to_string().chars().take(200).collect();
     Invalid(format!("the workbook is damaged or incomplete ({cause}); open it and save it again"))
 }
 
-impl From<XlsxError> for Unreadable {
+impl From<XlsxError> for UnpackError {
     fn from(error: XlsxError) -> Self {
         damaged(error)
     }
 }
 
 /// Selects the sheet. Hidden sheets count only by their name.
-fn choose(workbook: &mut Workbook, wanted: Option<&str>) -> Result<String, Unreadable> {
+fn choose(workbook: &mut Workbook, wanted: Option<&str>) -> Result<String, UnpackError> {
     let mut sheets = workbook.sheets_metadata().to_vec();
     sheets.retain(|sheet| sheet.typ == SheetType::WorkSheet);
     if let Some(wanted) = wanted {
@@ -68,7 +68,7 @@ fn choose(workbook: &mut Workbook, wanted: Option<&str>) -> Result<String, Unrea
         let found = names.iter().find(|name| *name == wanted);
         let found = found.or_else(|| names.iter().find(|name| name.to_lowercase() == lower));
         return found.cloned().ok_or_else(|| {
-            Unreadable::Sheet(format!("the workbook has no sheet {wanted:?}, only {}", listed(&names)))
+            UnpackError::Sheet(format!("the workbook has no sheet {wanted:?}, only {}", listed(&names)))
         });
     }
     let mut filled = Vec::new();
@@ -84,9 +84,10 @@ fn choose(workbook: &mut Workbook, wanted: Option<&str>) -> Result<String, Unrea
     match filled.len() {
         0 => Err(Invalid("the visible sheets of the workbook are empty".into())),
         1 => Ok(filled.remove(0)),
-        _ => {
-            Err(Unreadable::Sheet(format!("the workbook has several sheets with cells: {}", listed(&filled))))
-        }
+        _ => Err(UnpackError::Sheet(format!(
+            "the workbook has several sheets with cells: {}",
+            listed(&filled)
+        ))),
     }
 }
 
@@ -128,7 +129,7 @@ fn place(sheet: &str, (row, column): (u32, u32)) -> String {
 }
 
 /// Returns the number of columns, and checks that the cells are in order and that formulas have their values.
-fn measure(workbook: &mut Workbook, sheet: &str, is_uncalculated: bool) -> Result<u32, Unreadable> {
+fn measure(workbook: &mut Workbook, sheet: &str, is_uncalculated: bool) -> Result<u32, UnpackError> {
     let mut cells = workbook.worksheet_cells_reader(sheet)?;
     // With a separator in each line, no table looks like JSON.
     let mut width = 2;
@@ -161,7 +162,7 @@ fn measure(workbook: &mut Workbook, sheet: &str, is_uncalculated: bool) -> Resul
 }
 
 /// Writes the cells, which [`measure`] has checked. Each is quoted, so that only the comma can be the separator.
-fn write(workbook: &mut Workbook, sheet: &str, width: u32, most: usize) -> Result<Vec<u8>, Unreadable> {
+fn write(workbook: &mut Workbook, sheet: &str, width: u32, most: usize) -> Result<Vec<u8>, UnpackError> {
     let mut cells = workbook.worksheet_cells_reader(sheet)?;
     let codes = cells.styles().iter().map(|style| style.number_format.as_ref());
     let formats: Vec<Format> =
@@ -193,7 +194,7 @@ fn write(workbook: &mut Workbook, sheet: &str, width: u32, most: usize) -> Resul
         text.extend_from_slice(shown.replace('"', "\"\"").as_bytes());
         text.push(b'"');
     }
-    let (_, column) = last.ok_or_else(|| Unreadable::Sheet(format!("sheet {} is empty", quoted(sheet))))?;
+    let (_, column) = last.ok_or_else(|| UnpackError::Sheet(format!("sheet {} is empty", quoted(sheet))))?;
     repeat(&mut text, b',', width.saturating_sub(column + 1));
     text.push(b'\n');
     Ok(text)

@@ -2,7 +2,7 @@
 //! its own, and the sizes that an archive declares may be wrong.
 
 use super::damaged;
-use crate::packed::Unreadable::{self, Invalid, TooLarge};
+use crate::packed::UnpackError::{self, Invalid, TooLarge};
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
@@ -35,7 +35,7 @@ pub(super) struct Package {
 
 impl Package {
     /// Unpacks `file`. Its parts and the parser's tables may need `most` bytes.
-    pub(super) fn unpack(file: &[u8], most: usize) -> Result<Package, Unreadable> {
+    pub(super) fn unpack(file: &[u8], most: usize) -> Result<Package, UnpackError> {
         let too_large = || TooLarge(format!("the workbook needs more than {most} bytes when it is unpacked"));
         let mut archive = ZipArchive::new(Cursor::new(file)).map_err(damaged)?;
         if archive.len() > MAX_PARTS {
@@ -46,7 +46,7 @@ impl Package {
         check_kind(&names)?;
         let mut copy = ZipWriter::new(Cursor::new(Vec::new()));
         let stored = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
-        let mut weight = Weight::default();
+        let mut estimate = MemoryEstimate::default();
         let mut is_uncalculated = false;
         for (index, name) in names.iter().enumerate() {
             let lower = name.to_ascii_lowercase();
@@ -54,16 +54,16 @@ impl Package {
                 continue;
             }
             let part = archive.by_index(index).map_err(damaged)?;
-            let room = most.saturating_sub(weight.total()) as u64;
+            let room = most.saturating_sub(estimate.total()) as u64;
             let mut xml = Vec::new();
             if part.size() > room || part.take(room + 1).read_to_end(&mut xml).map_err(damaged)? as u64 > room
             {
                 return Err(too_large());
             }
-            weight.add(&xml);
+            estimate.add(&xml);
             is_uncalculated |= lower.ends_with("workbook.xml")
                 && RECALCULATE.iter().any(|mark| xml.windows(mark.len()).any(|part| part == *mark));
-            if weight.total() > most {
+            if estimate.total() > most {
                 return Err(too_large());
             }
             copy.start_file(name, stored).map_err(damaged)?;
@@ -79,7 +79,7 @@ impl Package {
 }
 
 /// Refuses other archives by the names of their files.
-fn check_kind(names: &[String]) -> Result<(), Unreadable> {
+fn check_kind(names: &[String]) -> Result<(), UnpackError> {
     let has =
         |part: &str| names.iter().any(|name| name.to_ascii_lowercase().replace('\\', "/").contains(part));
     let what = match () {
@@ -96,7 +96,7 @@ fn check_kind(names: &[String]) -> Result<(), Unreadable> {
 /// An upper estimate of the memory for a package and the parser's tables. A few bytes of XML can ask for a copy of
 /// a long text, any number of times.
 #[derive(Default)]
-struct Weight {
+struct MemoryEstimate {
     bytes: usize,
     strings: usize,
     entries: usize,
@@ -104,7 +104,7 @@ struct Weight {
     longest: usize,
 }
 
-impl Weight {
+impl MemoryEstimate {
     fn add(&mut self, xml: &[u8]) {
         self.bytes += xml.len();
         let ends_name = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'<');

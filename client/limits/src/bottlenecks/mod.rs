@@ -44,7 +44,7 @@ pub struct Bottleneck {
     /// The party that causes the wait. It is often not the client that waits.
     pub owner: Owner,
     /// The topic or group whose clients are held back.
-    pub affected: Affected,
+    pub affected: AffectedClients,
 }
 
 /// The party that has used up a limit, or for which others wait.
@@ -60,7 +60,7 @@ pub enum Owner {
 
 /// The clients that a bottleneck holds back.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Affected {
+pub enum AffectedClients {
     /// Any client of this node, for a request whose topics are not known yet.
     Node,
     /// The clients of a topic.
@@ -204,10 +204,12 @@ impl Bottleneck {
             other => other,
         };
         let affected = match self.affected {
-            Affected::Node => Affected::Node,
-            Affected::Topic(topic) => Affected::Topic(shorten(&topic)),
-            Affected::Partition(topic, partition) => Affected::Partition(shorten(&topic), partition),
-            Affected::Group(group) => Affected::Group(shorten(&group)),
+            AffectedClients::Node => AffectedClients::Node,
+            AffectedClients::Topic(topic) => AffectedClients::Topic(shorten(&topic)),
+            AffectedClients::Partition(topic, partition) => {
+                AffectedClients::Partition(shorten(&topic), partition)
+            }
+            AffectedClients::Group(group) => AffectedClients::Group(shorten(&group)),
         };
         Bottleneck { limit: self.limit, owner, affected }
     }
@@ -222,7 +224,7 @@ mod tests {
 
     fn caused_by(limit: Limit, client_id: &str) -> Bottleneck {
         let client = ClientName { client_id: client_id.into(), ..ClientName::default() };
-        Bottleneck { limit, owner: Owner::Client(client), affected: Affected::Node }
+        Bottleneck { limit, owner: Owner::Client(client), affected: AffectedClients::Node }
     }
 
     fn journal() -> Bottleneck {

@@ -30,7 +30,7 @@
 mod pools;
 mod reservation;
 
-pub use reservation::{InFlight, Part, Position, Recipient, Reservation};
+pub use reservation::{InFlight, Position, ReadMemory, Recipient, Reservation};
 
 use crate::{ClientName, CloseReason, Owner};
 use parking_lot::Mutex;
@@ -50,10 +50,10 @@ const HOLDER_KEPT: Duration = Duration::from_millis(100);
 
 /// The memory for responses of one node or gateway.
 #[derive(Clone, Debug)]
-pub struct Budget(Arc<Shared>);
+pub struct Budget(Arc<BudgetInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct BudgetInner {
     bytes: usize,
     state: Mutex<State>,
     /// Notified when a read begins to wait.
@@ -112,7 +112,7 @@ impl Budget {
             waited: Duration::ZERO,
             shortened: 0,
         };
-        Budget(Arc::new(Shared { bytes, state: Mutex::new(state), wanted: Notify::new() }))
+        Budget(Arc::new(BudgetInner { bytes, state: Mutex::new(state), wanted: Notify::new() }))
     }
 
     /// Begins a response, which holds no memory yet.

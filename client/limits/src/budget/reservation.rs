@@ -63,7 +63,7 @@ impl Recipient {
     }
 }
 
-/// The place of a read in its log.
+/// The position of a read in its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Position {
@@ -117,13 +117,13 @@ impl Reservation {
     }
 
     /// Takes memory for a read, if there is some.
-    pub fn try_take(&self, bytes: usize, position: Position) -> Option<Part<'_>> {
+    pub fn try_take(&self, bytes: usize, position: Position) -> Option<ReadMemory<'_>> {
         let pool = self.budget.0.state.lock().pools.try_take(bytes, self.fallback(position))?;
         Some(self.part(pool, bytes))
     }
 
     /// Waits for memory. Only for the first read of a response. Cancel safe.
-    pub async fn take(&self, bytes: usize, position: Position) -> Part<'_> {
+    pub async fn take(&self, bytes: usize, position: Position) -> ReadMemory<'_> {
         let fallback = self.fallback(position);
         let taken = {
             let mut state = self.budget.0.state.lock();
@@ -134,7 +134,8 @@ impl Reservation {
         let pool = match taken {
             Ok(pool) => pool,
             Err((ticket, granted)) => {
-                let mut wait = Wait { budget: &self.budget, ticket, granted, bytes, began: Instant::now() };
+                let mut wait =
+                    WaitingRead { budget: &self.budget, ticket, granted, bytes, began: Instant::now() };
                 self.budget.0.wanted.notify_one();
                 (&mut wait.granted).await.expect("only a grant ends a wait")
             }
@@ -157,7 +158,7 @@ impl Reservation {
                 .insert(number, Response { recipient: self.recipient.clone(), sent: Instant::now(), bytes });
             number
         };
-        Some(InFlight(Arc::new(Sent { number, reservation: self })))
+        Some(InFlight(Arc::new(InFlightInner { number, reservation: self })))
     }
 
     fn fallback(&self, position: Position) -> Pool {
@@ -168,9 +169,9 @@ impl Reservation {
         }
     }
 
-    fn part(&self, pool: Pool, bytes: usize) -> Part<'_> {
+    fn part(&self, pool: Pool, bytes: usize) -> ReadMemory<'_> {
         self.held.lock()[pool as usize] += bytes;
-        Part { reservation: self, pool, bytes }
+        ReadMemory { reservation: self, pool, bytes }
     }
 }
 
@@ -185,7 +186,7 @@ impl Drop for Reservation {
 }
 
 /// A read in the queue.
-struct Wait<'a> {
+struct WaitingRead<'a> {
     budget: &'a Budget,
     ticket: u64,
     granted: oneshot::Receiver<Pool>,
@@ -193,7 +194,7 @@ struct Wait<'a> {
     began: Instant,
 }
 
-impl Drop for Wait<'_> {
+impl Drop for WaitingRead<'_> {
     fn drop(&mut self) {
         let mut state = self.budget.0.state.lock();
         state.waited += self.began.elapsed();
@@ -208,13 +209,13 @@ impl Drop for Wait<'_> {
 /// Memory for one read. Dropping it returns the memory.
 #[derive(Debug)]
 #[must_use]
-pub struct Part<'a> {
+pub struct ReadMemory<'a> {
     reservation: &'a Reservation,
     pool: Pool,
     bytes: usize,
 }
 
-impl Part<'_> {
+impl ReadMemory<'_> {
     /// Leaves the `bytes` that were read with the response, and returns the rest. Fails if they are more than this
     /// part, and no memory is free.
     #[must_use]
@@ -239,7 +240,7 @@ impl Part<'_> {
     }
 }
 
-impl Drop for Part<'_> {
+impl Drop for ReadMemory<'_> {
     fn drop(&mut self) {
         self.try_resize(0);
     }
@@ -247,10 +248,10 @@ impl Drop for Part<'_> {
 
 /// The memory of a response that is being written. It is returned when all clones and attached bytes are dropped.
 #[derive(Clone, Debug)]
-pub struct InFlight(Arc<Sent>);
+pub struct InFlight(Arc<InFlightInner>);
 
 #[derive(Debug)]
-struct Sent {
+struct InFlightInner {
     number: u64,
     reservation: Reservation,
 }
@@ -264,11 +265,11 @@ impl InFlight {
     /// Returns the same bytes, not a copy, for a library that drops them once they are written. They hold the memory
     /// until then, and their end counts as progress.
     pub fn attach(&self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Attached { bytes, response: self.clone() })
+        Bytes::from_owner(AttachedBytes { bytes, response: self.clone() })
     }
 }
 
-impl Drop for Sent {
+impl Drop for InFlightInner {
     fn drop(&mut self) {
         let written = self.reservation.budget.0.state.lock().in_flight.remove(&self.number);
         if let Some(Response { recipient, sent, .. }) = written {
@@ -277,18 +278,18 @@ impl Drop for Sent {
     }
 }
 
-struct Attached {
+struct AttachedBytes {
     bytes: Bytes,
     response: InFlight,
 }
 
-impl AsRef<[u8]> for Attached {
+impl AsRef<[u8]> for AttachedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Attached {
+impl Drop for AttachedBytes {
     fn drop(&mut self) {
         self.response.progressed();
     }

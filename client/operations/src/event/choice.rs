@@ -28,7 +28,7 @@ pub struct SchemaChoice {
 
 /// A way to look up a schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lookup {
+pub enum SchemaLookup {
     /// By its id in the default context.
     Id(u32),
     /// By its guid, with the id that the schema must have, if one is given.
@@ -39,11 +39,11 @@ pub enum Lookup {
 
 impl SchemaChoice {
     /// Checks the members. `own_subject` returns the subject that is named after the topic.
-    pub(super) fn lookup(&self, own_subject: impl FnOnce() -> String) -> Result<Lookup, String> {
+    pub(super) fn lookup(&self, own_subject: impl FnOnce() -> String) -> Result<SchemaLookup, String> {
         let by_subject = self.subject.is_some() || self.version.is_some();
         match (self.guid, self.id, by_subject) {
-            (Some(guid), id, false) => Ok(Lookup::Guid(guid, id)),
-            (None, Some(id), false) => Ok(Lookup::Id(id)),
+            (Some(guid), id, false) => Ok(SchemaLookup::Guid(guid, id)),
+            (None, Some(id), false) => Ok(SchemaLookup::Id(id)),
             (None, None, true) => {
                 let subject = self.subject.clone().unwrap_or_else(own_subject);
                 // Readers look up the id of a record in the default context, where it is another schema.
@@ -53,7 +53,7 @@ impl SchemaChoice {
                          name the schema by its \"guid\""
                     ));
                 }
-                Ok(Lookup::Subject(subject, version(self.version.as_ref())?))
+                Ok(SchemaLookup::Subject(subject, version(self.version.as_ref())?))
             }
             (None, None, false) => {
                 Err("give an \"id\", a \"guid\", a \"subject\" or a \"version\"".to_owned())
@@ -77,19 +77,19 @@ fn version(given: Option<&Value>) -> Result<Option<u32>, String> {
 mod tests {
     use super::*;
 
-    fn lookup(json: &str) -> Result<Lookup, String> {
+    fn lookup(json: &str) -> Result<SchemaLookup, String> {
         let choice: SchemaChoice = serde_json::from_str(json).map_err(|error| error.to_string())?;
         choice.lookup(|| "t-value".to_owned())
     }
 
     #[test]
     fn a_schema_is_chosen_by_id_guid_or_subject() {
-        let subject = |name: &str, version| Lookup::Subject(name.to_owned(), version);
+        let subject = |name: &str, version| SchemaLookup::Subject(name.to_owned(), version);
         for (json, expected) in [
-            (r#"{"id":7,"message":"a.B"}"#, Lookup::Id(7)),
+            (r#"{"id":7,"message":"a.B"}"#, SchemaLookup::Id(7)),
             (
                 r#"{"id":7,"guid":"00000000-0000-0000-0000-000000000009"}"#,
-                Lookup::Guid(Uuid::from_u128(9), Some(7)),
+                SchemaLookup::Guid(Uuid::from_u128(9), Some(7)),
             ),
             (r#"{"subject":"s"}"#, subject("s", None)),
             (r#"{"subject":"s","version":3}"#, subject("s", Some(3))),

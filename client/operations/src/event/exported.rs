@@ -3,8 +3,8 @@
 //! A download has events of the HTTP API. The form of the command line differs, and is known by its `timestamp_ms`: a
 //! string is the text of the value, other bytes are in `key_hex` and `value_hex`, and `topic` is the record's origin.
 
-use super::{Event, Unencoded};
-use crate::Draft;
+use super::{Event, UnencodedPart};
+use crate::RecordDraft;
 use bytes::Bytes;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use strandline_client::schemas::codec::{Codec, Part};
 /// A line of an export, for `strandline produce --input records`.
 #[derive(Debug)]
 pub struct ExportedRecord {
-    record: Draft,
-    unencoded: Vec<Unencoded>,
+    record: RecordDraft,
+    unencoded: Vec<UnencodedPart>,
 }
 
 impl ExportedRecord {
@@ -46,7 +46,7 @@ impl ExportedRecord {
     ///
     /// # Errors
     /// If a schema cannot be looked up, or a part does not match it.
-    pub async fn encode(self, codec: &Codec) -> Result<Draft, String> {
+    pub async fn encode(self, codec: &Codec) -> Result<RecordDraft, String> {
         let mut record = self.record;
         for part in self.unencoded {
             record = Box::pin(part.add_to(record, codec)).await?;

@@ -10,7 +10,7 @@
 //! encodes.
 //!
 //! Keys are strings (numbers and booleans are stored as their text), or base64 with `"keyEncoding":"base64"`.
-//! With `keySchema` or `valueSchema`, the part is any JSON, which is encoded later ([`Unencoded`]).
+//! With `keySchema` or `valueSchema`, the part is any JSON, which is encoded later ([`UnencodedPart`]).
 //! The output of `strandline consume --json` is read too ([`ExportedRecord`]).
 
 mod choice;
@@ -18,11 +18,11 @@ mod exported;
 mod headers;
 mod typed;
 
-pub use choice::Lookup;
+pub use choice::SchemaLookup;
 pub use exported::ExportedRecord;
-pub use typed::{Unencoded, header_name, naming_header, part_name, with_part};
+pub use typed::{UnencodedPart, header_name, naming_header, part_name, with_part};
 
-use crate::Draft;
+use crate::RecordDraft;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -227,7 +227,7 @@ pub fn parse(body: &[u8], lines: bool) -> Result<EventBody<'_>, String> {
     let array = body.trim_ascii_start().first() == Some(&b'[');
     if array && !lines {
         let mut deserializer = serde_json::Deserializer::from_slice(body);
-        let events = Bounded.deserialize(&mut deserializer).map_err(|error| error.to_string())?;
+        let events = BoundedEvents.deserialize(&mut deserializer).map_err(|error| error.to_string())?;
         deserializer.end().map_err(|error| error.to_string())?;
         return Ok(EventBody::Batch(events));
     }
@@ -255,9 +255,9 @@ fn too_many() -> String {
 }
 
 /// A deserializer for an array of events that stops at [`MAX_EVENTS`].
-struct Bounded;
+struct BoundedEvents;
 
-impl<'de> DeserializeSeed<'de> for Bounded {
+impl<'de> DeserializeSeed<'de> for BoundedEvents {
     type Value = Vec<Event<'de>>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -265,7 +265,7 @@ impl<'de> DeserializeSeed<'de> for Bounded {
     }
 }
 
-impl<'de> Visitor<'de> for Bounded {
+impl<'de> Visitor<'de> for BoundedEvents {
     type Value = Vec<Event<'de>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -311,7 +311,12 @@ impl Event<'_> {
     ///
     /// # Errors
     /// The error in the event.
-    pub fn take_typed(&mut self, part: Part, topic: &str, body: &Bytes) -> Result<Option<Unencoded>, String> {
+    pub fn take_typed(
+        &mut self,
+        part: Part,
+        topic: &str,
+        body: &Bytes,
+    ) -> Result<Option<UnencodedPart>, String> {
         let is_exported = self.is_exported();
         let (choice, json, encoding) = match part {
             Part::Key => (self.key_schema.take(), &mut self.key, self.key_encoding),
@@ -325,7 +330,7 @@ impl Event<'_> {
             return Err(format!("with \"{name}Schema\" the {name} is JSON; leave out \"{name}Encoding\""));
         }
         let json = json.replace(RawValue::NULL).ok_or_else(|| format!("\"{name}\" is missing"))?;
-        let unencoded = Unencoded::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic)?;
+        let unencoded = UnencodedPart::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic)?;
         let Some(header) = naming_header(&self.headers.0, part) else { return Ok(Some(unencoded)) };
         // Readers follow the header. Only the command line exports it together with the id of its schema.
         unencoded.named_by(header).filter(|_| is_exported).map(Some).ok_or_else(|| {
@@ -339,8 +344,8 @@ impl Event<'_> {
     ///
     /// # Errors
     /// The error in the event.
-    pub fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<Draft, String> {
-        let mut record = Draft::to(topic.clone());
+    pub fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<RecordDraft, String> {
+        let mut record = RecordDraft::to(topic.clone());
         if let Some(partition) = self.partition {
             if partition < 0 {
                 return Err(format!("\"partition\" is {partition}; it must not be negative"));
@@ -363,7 +368,7 @@ impl Event<'_> {
         let plain_key = self.key.map(|raw| key(raw, self.key_encoding)).transpose()?.flatten();
         record.key = Hex::or(self.key_hex, plain_key, "key")?;
         record.value = Hex::or(self.value_hex, value(raw, encoding, body)?, "value")?;
-        Ok(self.headers.0.into_iter().fold(record, Draft::with_header))
+        Ok(self.headers.0.into_iter().fold(record, RecordDraft::with_header))
     }
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-fn records(body: &str) -> Result<Vec<Draft>, String> {
+fn records(body: &str) -> Result<Vec<RecordDraft>, String> {
     let body = Bytes::copy_from_slice(body.as_bytes());
     let events = match parse(&body, false)? {
         EventBody::One(event) => vec![event],
@@ -13,7 +13,7 @@ fn records(body: &str) -> Result<Vec<Draft>, String> {
 fn numbers_and_booleans_as_keys_are_stored_as_text() {
     for (key, text) in [("17", "17"), ("true", "true"), ("\"x\\ty\"", "x\ty")] {
         let posted = records(&format!(r#"{{"key":{key},"value":1}}"#)).unwrap();
-        assert_eq!(posted, [Draft::to("t").key(text).value("1")]);
+        assert_eq!(posted, [RecordDraft::to("t").key(text).value("1")]);
     }
 }
 
@@ -36,19 +36,19 @@ fn csv_columns_are_event_fields_or_members_of_the_value() {
     let made = |table: &str, is_table| {
         of_table(table.as_bytes(), is_table).map(|text| records(std::str::from_utf8(&text).unwrap()))
     };
-    let one = Draft::to("t").key("k").value("a, b").partition(2).timestamp_ms(5);
+    let one = RecordDraft::to("t").key("k").value("a, b").partition(2).timestamp_ms(5);
     let table = "key;value;partition;timestamp\r\nk;a, b;2;5\r\n;;;\r\n";
     assert_eq!(made(table, false), Ok(Ok(vec![one])));
     // Spaces after a comma, and capital letters.
-    let one = Draft::to("t").key("k").value("a");
+    let one = RecordDraft::to("t").key("k").value("a");
     assert_eq!(made("Key, Value\nk,a\n", false), Ok(Ok(vec![one])));
-    let row = Draft::to("t").value(r#"{"Timestamp":"5","Value":"7"}"#);
+    let row = RecordDraft::to("t").value(r#"{"Timestamp":"5","Value":"7"}"#);
     assert_eq!(made("Timestamp,Value\n5,7\n", true), Ok(Ok(vec![row])), "a declared table keeps its columns");
     assert!(made("Name,Value\nk,a\n", false).unwrap_err().contains("text/csv"));
     let table = "value,valueEncoding\nAAE=,base64\n\"{\"\"a\"\":1}\",json\nx,\n";
-    let encoded = [&b"\0\x01"[..], br#"{"a":1}"#, b"x"].map(|value| Draft::to("t").value(value));
+    let encoded = [&b"\0\x01"[..], br#"{"a":1}"#, b"x"].map(|value| RecordDraft::to("t").value(value));
     assert_eq!(made(table, false), Ok(Ok(encoded.to_vec())));
-    let row = Draft::to("t").value(r#"{"name":"x","n":"1"}"#);
+    let row = RecordDraft::to("t").value(r#"{"name":"x","n":"1"}"#);
     assert_eq!(made("name,n\nx,1\n", true), Ok(Ok(vec![row])));
     assert!(made("name,n\nx,1\n", false).unwrap_err().contains("or CSV with a header"));
 }

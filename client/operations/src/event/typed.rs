@@ -1,7 +1,7 @@
 //! Keys and values with a schema of the registry, on their way from an event into a record.
 
-use super::choice::{Lookup, SchemaChoice};
-use crate::Draft;
+use super::choice::{SchemaChoice, SchemaLookup};
+use crate::RecordDraft;
 use bytes::Bytes;
 use strandline_client::Header;
 use strandline_client::schemas::codec::{Codec, Part, ResolvedSchema, SchemaType};
@@ -13,18 +13,18 @@ const GUID_MAGIC: u8 = 1;
 
 /// A key or value that is still JSON.
 #[derive(Debug)]
-pub struct Unencoded {
+pub struct UnencodedPart {
     /// Whether it is the key or the value.
     pub part: Part,
     /// Its content.
     pub json: Bytes,
     /// The schema with which to encode it.
-    pub lookup: Lookup,
+    pub lookup: SchemaLookup,
     /// Full name of a Protobuf message.
     pub message: Option<String>,
 }
 
-impl Unencoded {
+impl UnencodedPart {
     /// Checks the choice of a schema for a part of a record of `topic`.
     ///
     /// # Errors
@@ -33,26 +33,28 @@ impl Unencoded {
         let name = part_name(part);
         let lookup = choice.lookup(|| format!("{topic}-{name}"));
         let lookup = lookup.map_err(|why| format!("\"{name}Schema\": {why}"))?;
-        Ok(Unencoded { part, json, lookup, message: choice.message })
+        Ok(UnencodedPart { part, json, lookup, message: choice.message })
     }
 
     /// Takes the schema from a header of the record. Returns `None` unless the choice is an id that may be the header's.
     pub(super) fn named_by(self, header: &[u8]) -> Option<Self> {
-        let Lookup::Id(id) = self.lookup else { return None };
+        let SchemaLookup::Id(id) = self.lookup else { return None };
         match payload::guid_of_header(header) {
-            Some((guid, _)) => Some(Unencoded { lookup: Lookup::Guid(guid, Some(id)), ..self }),
+            Some((guid, _)) => Some(UnencodedPart { lookup: SchemaLookup::Guid(guid, Some(id)), ..self }),
             None => payload::split(header).is_some_and(|(named, _)| named == id).then_some(self),
         }
     }
 
     /// Completes an exported record, outside of a request and its limits.
-    pub(super) async fn add_to(self, record: Draft, codec: &Codec) -> Result<Draft, String> {
-        let Unencoded { part, json, lookup, message } = self;
+    pub(super) async fn add_to(self, record: RecordDraft, codec: &Codec) -> Result<RecordDraft, String> {
+        let UnencodedPart { part, json, lookup, message } = self;
         let wrong = |why: String| format!("cannot encode the {}: {why}", part_name(part));
         let found = match &lookup {
-            Lookup::Id(id) => codec.by_id(*id).await,
-            Lookup::Guid(guid, _) => codec.by_guid(*guid).await,
-            Lookup::Subject(..) => return Err(wrong("name its schema by \"id\" or \"guid\"".to_owned())),
+            SchemaLookup::Id(id) => codec.by_id(*id).await,
+            SchemaLookup::Guid(guid, _) => codec.by_guid(*guid).await,
+            SchemaLookup::Subject(..) => {
+                return Err(wrong("name its schema by \"id\" or \"guid\"".to_owned()));
+            }
         };
         let schema = found.map_err(|error| wrong(error.to_string()))?;
         let framed = schema
@@ -86,16 +88,16 @@ pub fn naming_header(headers: &[Header], part: Part) -> Option<&[u8]> {
 /// Puts a part into its record. `framed` is the encoded form of `json`. A header that names the schema
 /// already keeps its place among the others.
 pub fn with_part(
-    mut record: Draft,
+    mut record: RecordDraft,
     part: Part,
-    lookup: &Lookup,
+    lookup: &SchemaLookup,
     schema: &ResolvedSchema,
     framed: Vec<u8>,
     json: Bytes,
-) -> Draft {
+) -> RecordDraft {
     let place = record.headers.iter().rposition(|header| header.key == header_name(part).as_bytes());
     let place = place.filter(|place| record.headers[*place].value.is_some());
-    let guid = if let Lookup::Guid(guid, _) = lookup { Some(*guid) } else { None };
+    let guid = if let SchemaLookup::Guid(guid, _) = lookup { Some(*guid) } else { None };
     let bytes = if guid.is_some() || place.is_some() {
         let (header, bytes) = split_header(guid, schema.schema.kind(), &framed);
         match place {
@@ -108,7 +110,7 @@ pub fn with_part(
     };
     match part {
         Part::Key => record.key(bytes),
-        Part::Value => Draft { decoded: Some(json), ..record.value(bytes) },
+        Part::Value => RecordDraft { decoded: Some(json), ..record.value(bytes) },
     }
 }
 

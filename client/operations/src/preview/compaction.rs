@@ -1,6 +1,6 @@
 //! Counts the records that compaction would remove, by reading their keys.
 
-use super::usage::{Offsets, WITHIN};
+use super::usage::{FIGURE_TIMEOUT, Offsets};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher};
 use strandline_client::{Client, OffsetSpec, ReadOptions};
@@ -34,6 +34,6 @@ pub(super) async fn superseded(client: &Client, starts: &Offsets, ends: &Offsets
         }
         Some(())
     };
-    let is_complete = timeout(WITHIN, scan).await.is_ok_and(|done| done.is_some());
+    let is_complete = timeout(FIGURE_TIMEOUT, scan).await.is_ok_and(|done| done.is_some());
     (count, is_complete)
 }

@@ -1,6 +1,6 @@
 //! The records that a group skips or reads again when its offsets are moved or deleted.
 
-use super::usage::{Log, Offsets, WITHIN};
+use super::usage::{FIGURE_TIMEOUT, LogOffsets, Offsets};
 use super::{CallerChecks, Preview, plural, records};
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -69,7 +69,7 @@ impl PartitionReset {
 }
 
 impl Reset {
-    async fn new(admin: &Admin, group: &str, log: &Log, targets: &Offsets) -> Result<Reset, Error> {
+    async fn new(admin: &Admin, group: &str, log: &LogOffsets, targets: &Offsets) -> Result<Reset, Error> {
         let committed = admin.group_offsets(group).await?;
         let mut notes =
             Vec::from_iter(admin.describe_group(group).await.ok().and_then(|it| busy(it.members.len())));
@@ -131,7 +131,7 @@ pub fn reset_group<'a>(
     to: OffsetSpec,
 ) -> BoxFuture<'a, Result<Reset, Error>> {
     Box::pin(async move {
-        let (log, targets) = Log::around(admin, partitions, to).await?;
+        let (log, targets) = LogOffsets::around(admin, partitions, to).await?;
         let mut reset = Reset::new(admin, group, &log, &targets).await?;
         reset.notes.extend(match to {
             OffsetSpec::Timestamp(_) if targets == log.ends => {
@@ -154,7 +154,7 @@ pub fn move_group<'a>(
 ) -> BoxFuture<'a, Result<Reset, Error>> {
     Box::pin(async move {
         let partitions: Vec<_> = targets.keys().cloned().collect();
-        let (log, _) = Log::around(admin, &partitions, OffsetSpec::Earliest).await?;
+        let (log, _) = LogOffsets::around(admin, &partitions, OffsetSpec::Earliest).await?;
         Reset::new(admin, group, &log, targets).await
     })
 }
@@ -177,7 +177,7 @@ pub fn delete_group<'a>(
         let count = async {
             let all: Vec<TopicPartition> = committed.keys().cloned().collect();
             let seen = checks.keep_visible(admin, AclResource::Topic, all, |tp| tp.topic.to_string()).await?;
-            let (log, _) = Log::around(admin, &seen, OffsetSpec::Earliest).await.ok()?;
+            let (log, _) = LogOffsets::around(admin, &seen, OffsetSpec::Earliest).await.ok()?;
             let mut read = 0;
             let mut unread = 0;
             for tp in &seen {
@@ -188,7 +188,7 @@ pub fn delete_group<'a>(
             }
             Some((read, unread))
         };
-        let (read, unread) = timeout(WITHIN, count).await.ok().flatten().unzip();
+        let (read, unread) = timeout(FIGURE_TIMEOUT, count).await.ok().flatten().unzip();
         let loss = format!(
             "Deletes the group's committed offsets. A consumer that joins later follows its auto.offset.reset: with \
              latest it skips {}, and with earliest it reads {} again.",

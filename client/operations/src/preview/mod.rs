@@ -21,7 +21,7 @@ pub use usage::{Offsets, TopicReader};
 use futures::future::{BoxFuture, join_all};
 use serde::Serialize;
 use strandline_client::{Admin, Error, Isolation, OffsetSpec, TopicDescription, TopicPartition};
-use usage::{Log, distance};
+use usage::{LogOffsets, distance};
 use utoipa::ToSchema;
 
 /// Partitions that are purged at once.
@@ -74,10 +74,10 @@ impl Preview {
         admin: &Admin,
         checks: CallerChecks,
         topic: &TopicDescription,
-        log: Option<&Log>,
+        log: Option<&LogOffsets>,
         cuts: Option<&Offsets>,
     ) {
-        self.records = log.map(Log::records);
+        self.records = log.map(LogOffsets::records);
         self.deleted = log.zip(cuts).map(|(log, cuts)| distance(&log.starts, cuts));
         (self.groups, self.groups_complete) = usage::readers(admin, checks, &topic.name, log, cuts).await;
         if topic.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
@@ -97,7 +97,7 @@ pub fn delete_topic<'a>(
 ) -> BoxFuture<'a, Result<Preview, Error>> {
     Box::pin(async move {
         let topic = admin.describe_topic(name).await?;
-        let log = Log::of(admin, &topic).await;
+        let log = LogOffsets::of(admin, &topic).await;
         let mut preview = Preview::harmless();
         preview.count(admin, checks, &topic, log.as_ref(), log.as_ref().map(|log| &log.ends)).await;
         preview.losses.push(format!(
@@ -114,7 +114,7 @@ pub fn delete_topic<'a>(
 #[derive(Debug)]
 pub struct Purge {
     admin: Admin,
-    log: Log,
+    log: LogOffsets,
     cuts: Offsets,
 }
 
@@ -126,7 +126,7 @@ impl Purge {
         before: OffsetSpec,
     ) -> Result<Purge, Error> {
         let admin = admin.with_isolation(Isolation::Uncommitted);
-        let (log, cuts) = Log::around(&admin, partitions, before).await?;
+        let (log, cuts) = LogOffsets::around(&admin, partitions, before).await?;
         Ok(Purge { admin, log, cuts })
     }
 

@@ -1,6 +1,6 @@
 //! The records that a change of a topic's settings deletes. A node has parsed the values and filled in the defaults.
 
-use super::usage::{self, Log, Offsets, distance};
+use super::usage::{self, LogOffsets, Offsets, distance};
 use super::{CallerChecks, Preview, compaction, duration, notes, part, records, size};
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -75,29 +75,29 @@ fn lowered(before: Option<i64>, after: Option<i64>) -> Option<i64> {
 
 /// A rule that deletes the beginning of each partition.
 #[derive(Clone, Copy)]
-enum Cut {
+enum DeletionRule {
     Age(i64),
     Size(i64),
     EndOfTiering,
 }
 
-impl Cut {
+impl DeletionRule {
     /// The log start offsets to which the rule leads.
     async fn offsets(
         self,
         admin: &Admin,
         checks: CallerChecks,
         topic: &TopicDescription,
-        log: &Log,
-        now_ms: i64,
+        log: &LogOffsets,
+        wall_ms: i64,
     ) -> Option<Offsets> {
-        if let Cut::Age(ms) = self {
-            return usage::offsets(admin, topic, OffsetSpec::Timestamp(now_ms.saturating_sub(ms).max(0)))
+        if let DeletionRule::Age(ms) = self {
+            return usage::offsets(admin, topic, OffsetSpec::Timestamp(wall_ms.saturating_sub(ms).max(0)))
                 .await;
         }
         let sizes = usage::sizes(admin, checks, topic).await?;
         let cuts = sizes.into_iter().map(|(tp, tier)| {
-            let Cut::Size(limit) = self else { return Some((tp, tier.local_start)) };
+            let DeletionRule::Size(limit) = self else { return Some((tp, tier.local_start)) };
             let start = *log.starts.get(&tp)?;
             let end = *log.ends.get(&tp)?;
             let bytes = total_bytes(topic, &tier);
@@ -115,12 +115,14 @@ impl Cut {
             part = format!("{part} ({:.1} {unit})", bytes / size);
         }
         match self {
-            Cut::Age(ms) => format!("Records older than {} will be deleted: now {part}.", duration(ms)),
-            Cut::Size(bytes) => {
+            DeletionRule::Age(ms) => {
+                format!("Records older than {} will be deleted: now {part}.", duration(ms))
+            }
+            DeletionRule::Size(bytes) => {
                 let about = if count.is_some_and(|count| count > 0) { "about " } else { "" };
                 format!("Each partition loses its oldest records beyond {}: now {about}{part}.", size(bytes))
             }
-            Cut::EndOfTiering => format!(
+            DeletionRule::EndOfTiering => format!(
                 "Records that only the bucket has will be deleted: now {part}. Mirrors lose them too, at once."
             ),
         }
@@ -160,9 +162,9 @@ pub fn change_settings<'a>(
         let compacts =
             compacts_more || after.has_policy("compact") && (closes_sooner || falls("max.compaction.lag.ms"));
         let mut rules = Vec::new();
-        rules.extend(age.or(after.max_age_ms().filter(|_| closes_sooner)).map(Cut::Age));
-        rules.extend(bytes.or(after.max_bytes().filter(|_| closes_sooner)).map(Cut::Size));
-        rules.extend(ends_tiering.then_some(Cut::EndOfTiering));
+        rules.extend(age.or(after.max_age_ms().filter(|_| closes_sooner)).map(DeletionRule::Age));
+        rules.extend(bytes.or(after.max_bytes().filter(|_| closes_sooner)).map(DeletionRule::Size));
+        rules.extend(ends_tiering.then_some(DeletionRule::EndOfTiering));
         if compacts || !rules.is_empty() {
             add_losses(&mut preview, client, checks, topic.as_ref(), &rules, compacts).await;
         }
@@ -179,13 +181,13 @@ async fn add_losses(
     client: &Client,
     checks: CallerChecks,
     topic: Option<&TopicDescription>,
-    rules: &[Cut],
+    rules: &[DeletionRule],
     compacts: bool,
 ) {
     let admin = client.admin();
-    let now_ms = client.now_ms();
+    let wall_ms = client.now_ms();
     let log = match topic {
-        Some(topic) => Log::of(&admin, topic).await,
+        Some(topic) => LogOffsets::of(&admin, topic).await,
         None => None,
     };
     let (Some(topic), Some(log)) = (topic, log) else {
@@ -200,7 +202,7 @@ async fn add_losses(
     let sizes = usage::sizes(&admin, checks, topic).await;
     let bytes = sizes.map(|all| all.values().map(|tier| total_bytes(topic, tier)).sum::<u64>());
     for rule in rules {
-        let mut own = rule.offsets(&admin, checks, topic, &log, now_ms).await;
+        let mut own = rule.offsets(&admin, checks, topic, &log, wall_ms).await;
         for (tp, cut) in own.iter_mut().flatten() {
             *cut = log.ends.get(tp).map_or(*cut, |end| (*end).min(*cut));
             cuts.entry(tp.clone()).and_modify(|highest| *highest = (*cut).max(*highest));
@@ -218,8 +220,8 @@ async fn add_losses(
         preview.losses.push(compaction_sentence(all, count, is_complete));
         preview.deleted = (is_known && is_complete).then(|| distance(&log.starts, &cuts) + count);
     }
-    if matches!(rules.first(), Some(Cut::Age(_)))
-        && let Some(future) = usage::offsets(&admin, topic, OffsetSpec::Timestamp(now_ms + FUTURE_MS)).await
+    if matches!(rules.first(), Some(DeletionRule::Age(_)))
+        && let Some(future) = usage::offsets(&admin, topic, OffsetSpec::Timestamp(wall_ms + FUTURE_MS)).await
         && distance(&future, &log.ends) > 0
     {
         let why = "Some records have timestamps in the future. Their age counts from their arrival, so more records \

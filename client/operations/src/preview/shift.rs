@@ -1,7 +1,7 @@
 //! Moves of a group relative to its committed offsets, for example past one bad record.
 
 use super::groups::{Reset, move_group};
-use super::usage::{Log, Offsets, WITHIN};
+use super::usage::{FIGURE_TIMEOUT, LogOffsets, Offsets};
 use crate::OperationCause::{Invalid, Refused};
 use crate::OperationError;
 use futures::future::BoxFuture;
@@ -38,12 +38,12 @@ pub fn shift_group<'a>(
         let admin = client.admin();
         let committed = admin.group_offsets(group).await?;
         let has_none = !partitions.iter().any(|tp| committed.contains_key(tp));
-        let (log, _) = Log::around(&admin, partitions, OffsetSpec::Earliest).await?;
+        let (log, _) = LogOffsets::around(&admin, partitions, OffsetSpec::Earliest).await?;
         let mut targets = Offsets::new();
         let mut counts = Vec::new();
         let mut notes = Vec::new();
         let mut skipping = None;
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + FIGURE_TIMEOUT;
         for (tp, &start) in &log.starts {
             let end = log.ends[tp].max(start);
             let Some(at) = committed.get(tp) else {

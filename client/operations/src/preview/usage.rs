@@ -13,11 +13,11 @@ use strandline_client::{
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::ToSchema;
 
-/// Time for each figure.
-pub(super) const WITHIN: Duration = Duration::from_secs(4);
-/// Groups whose offsets are looked at.
+/// Timeout for each figure.
+pub(super) const FIGURE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of groups whose offsets are fetched.
 const MAX_GROUPS: usize = 2_000;
-/// Groups that are asked about at the same time.
+/// Number of groups that are queried at the same time.
 const CONCURRENCY: usize = 16;
 
 /// An offset for each partition.
@@ -41,21 +41,21 @@ pub struct TopicReader {
 
 /// The first and the end offsets of the same partitions.
 #[derive(Debug)]
-pub struct Log {
+pub struct LogOffsets {
     /// The log start offsets.
     pub starts: Offsets,
     /// The high watermarks.
     pub ends: Offsets,
 }
 
-impl Log {
+impl LogOffsets {
     /// Looks up all partitions of a topic. Returns `None` if that fails or takes too long.
-    pub async fn of(admin: &Admin, topic: &TopicDescription) -> Option<Log> {
+    pub async fn of(admin: &Admin, topic: &TopicDescription) -> Option<LogOffsets> {
         let (starts, ends) = tokio::join!(
             offsets(admin, topic, OffsetSpec::Earliest),
             offsets(admin, topic, OffsetSpec::Latest)
         );
-        Some(Log { starts: starts?, ends: ends? })
+        Some(LogOffsets { starts: starts?, ends: ends? })
     }
 
     /// Looks up `to` between the starts and the ends, so that it lies between them in a log that grows.
@@ -63,7 +63,7 @@ impl Log {
         admin: &'a Admin,
         partitions: &'a [TopicPartition],
         to: OffsetSpec,
-    ) -> BoxFuture<'a, Result<(Log, Offsets), Error>> {
+    ) -> BoxFuture<'a, Result<(LogOffsets, Offsets), Error>> {
         Box::pin(async move {
             let starts = admin.reset_targets(partitions, OffsetSpec::Earliest).await?;
             let targets = admin.reset_targets(partitions, to).await?;
@@ -71,7 +71,7 @@ impl Log {
                 .with_isolation(Isolation::Uncommitted)
                 .reset_targets(partitions, OffsetSpec::Latest)
                 .await?;
-            Ok((Log { starts, ends }, targets))
+            Ok((LogOffsets { starts, ends }, targets))
         })
     }
 
@@ -92,7 +92,7 @@ impl Log {
 /// Looks up an offset in each partition of a topic. Returns `None` if that fails or takes too long.
 pub async fn offsets(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Option<Offsets> {
     let admin = admin.with_isolation(Isolation::Uncommitted);
-    timeout(WITHIN, admin.reset_targets(&partitions(topic), spec)).await.ok()?.ok()
+    timeout(FIGURE_TIMEOUT, admin.reset_targets(&partitions(topic), spec)).await.ok()?.ok()
 }
 
 /// All partitions of a topic.
@@ -111,7 +111,7 @@ async fn brokers(admin: &Admin, checks: CallerChecks) -> Option<Vec<Broker>> {
     if !checks.may_describe_cluster(admin).await {
         return None;
     }
-    Some(timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers)
+    Some(timeout(FIGURE_TIMEOUT, admin.cluster_status()).await.ok()?.ok()?.brokers)
 }
 
 /// The size of each partition. Without tiering, only `local_bytes` is set.
@@ -124,9 +124,9 @@ pub async fn sizes(
     let topics = std::slice::from_ref(topic);
     let mut sizes = BTreeMap::<_, TierDescription>::new();
     if topic.is_tiered() {
-        sizes = admin.describe_tiers(&brokers, topics, WITHIN).await;
+        sizes = admin.describe_tiers(&brokers, topics, FIGURE_TIMEOUT).await;
     } else {
-        for (tp, bytes) in admin.log_sizes(&brokers, topics, WITHIN).await {
+        for (tp, bytes) in admin.log_sizes(&brokers, topics, FIGURE_TIMEOUT).await {
             sizes.entry(tp).or_default().local_bytes = bytes;
         }
     }
@@ -138,17 +138,17 @@ pub fn readers<'a>(
     admin: &'a Admin,
     checks: CallerChecks,
     topic: &'a str,
-    log: Option<&'a Log>,
+    log: Option<&'a LogOffsets>,
     cuts: Option<&'a Offsets>,
 ) -> BoxFuture<'a, (Vec<TopicReader>, bool)> {
     Box::pin(async move {
         let (groups, queues) = tokio::join!(
             consumers(admin, checks, topic, log, cuts),
-            timeout(WITHIN, queues(admin, checks, topic, log.zip(cuts)))
+            timeout(FIGURE_TIMEOUT, queues(admin, checks, topic, log.zip(cuts)))
         );
         let (mut groups, has_all) = groups.unwrap_or_default();
         let queues = queues.ok().flatten();
-        // Whether groups were hidden from the caller is not for it to know.
+        // The caller must not learn whether groups were hidden from it.
         let is_complete = has_all && queues.is_some() && brokers(admin, checks).await.is_some();
         groups.extend(queues.unwrap_or_default());
         groups.sort_by(|a, b| a.group.cmp(&b.group));
@@ -160,7 +160,7 @@ async fn queues(
     admin: &Admin,
     checks: CallerChecks,
     topic: &str,
-    cuts: Option<(&Log, &Offsets)>,
+    cuts: Option<(&LogOffsets, &Offsets)>,
 ) -> Option<Vec<TopicReader>> {
     let mut listed = admin.list_queues().await.ok()?;
     listed.retain(|queue| queue.topics.iter().any(|name| name == topic));
@@ -182,37 +182,37 @@ async fn queues(
     Some(readers.collect())
 }
 
-/// The consumer groups that read a topic, and whether all groups have answered.
+/// The consumer groups that read a topic, and whether all groups have responded.
 async fn consumers(
     admin: &Admin,
     checks: CallerChecks,
     topic: &str,
-    log: Option<&Log>,
+    log: Option<&LogOffsets>,
     cuts: Option<&Offsets>,
 ) -> Option<(Vec<TopicReader>, bool)> {
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + FIGURE_TIMEOUT;
     let groups = timeout_at(deadline, admin.list_groups()).await.ok()?.ok()?;
     let mut groups =
         checks.keep_visible(admin, AclResource::Group, groups, |group| group.group.clone()).await?;
-    let mut unanswered = groups.len();
+    let mut pending = groups.len();
     groups.truncate(MAX_GROUPS);
     let asked: Vec<_> = groups.into_iter().map(|group| consumer(admin, group, topic, log, cuts)).collect();
     let mut responses = stream::iter(asked).buffer_unordered(CONCURRENCY);
     let mut found = Vec::new();
     while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
         if let Ok(reader) = response {
-            unanswered -= 1;
+            pending -= 1;
             found.extend(reader);
         }
     }
-    Some((found, unanswered == 0))
+    Some((found, pending == 0))
 }
 
 async fn consumer(
     admin: &Admin,
     listed: GroupListing,
     topic: &str,
-    log: Option<&Log>,
+    log: Option<&LogOffsets>,
     cuts: Option<&Offsets>,
 ) -> Result<Option<TopicReader>, Error> {
     let mut committed = admin.group_offsets(&listed.group).await?;
@@ -223,7 +223,7 @@ async fn consumer(
         reads = members.iter().flat_map(|member| &member.partitions).any(|tp| *tp.topic == *topic);
     }
     let log = log.filter(|_| !committed.is_empty());
-    let unread = |log: &Log, to: &Offsets| -> i64 {
+    let unread = |log: &LogOffsets, to: &Offsets| -> i64 {
         committed.iter().map(|(tp, at)| log.unread(tp, at.position.offset, to)).sum()
     };
     let lag = log.map(|log| unread(log, &log.ends));

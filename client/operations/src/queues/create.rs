@@ -1,6 +1,8 @@
 //! The creation of a queue with its topics. The progress comes last, so a run that has failed can be repeated.
 
-use super::{DEAD_LETTER_TOPIC, DELIVERY_DELAY_MAX_MS, begin, dead_letter_topic, own_settings, owned};
+use super::{
+    DEAD_LETTER_TOPIC, DELIVERY_DELAY_MAX_MS, await_progress, dead_letter_topic, own_settings, owned,
+};
 use crate::OperationCause::{Invalid, Refused};
 use crate::OperationError;
 use futures::future::BoxFuture;
@@ -8,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic};
 
-/// The key with which a topic takes dead letters.
+/// The key with which a topic accepts dead letters.
 pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// The only `dedup.key` that such a topic may have.
 const BY_ID: &str = "header:__dlq.errors.id";
@@ -97,8 +99,10 @@ async fn create_in_steps(
                 warnings,
             });
         }
-        let message =
-            format!("group {group} reads topic {topic} already; {}", fate(dead_letter_topic.as_deref()));
+        let message = format!(
+            "group {group} reads topic {topic} already; {}",
+            describe_dead_letters(dead_letter_topic.as_deref())
+        );
         return Err(OperationError::new(Refused, message).hint("`strandline queue alter GROUP` changes it"));
     }
     let mut settings = if read.is_empty() { default_settings(group) } else { BTreeMap::new() };
@@ -121,13 +125,13 @@ async fn create_in_steps(
         let max_bytes = letter_bytes_max(&admin, topic).await?;
         admin.create_topic(new.clone().config("max.message.bytes", max_bytes.to_string())).await?;
     }
-    begin(client, topic, group, timeout).await?;
+    await_progress(client, topic, group, timeout).await?;
 
     let created_topics = missing.into_keys().map(str::to_owned).collect();
     Ok(QueueCreation { is_new: true, dead_letter_topic: letters.clone(), created_topics, warnings })
 }
 
-/// Adds the settings with which a topic takes dead letters and keeps them.
+/// Adds the settings with which a topic accepts dead letters and keeps them.
 pub fn for_dead_letters(topic: NewTopic) -> NewTopic {
     topic
         .config(DEAD_LETTERS_ENABLE, "true")
@@ -191,8 +195,8 @@ async fn topic_warnings(admin: &Admin, queue: &NewQueue) -> Vec<String> {
     warnings
 }
 
-/// Says what becomes of the dead records of a group with this dead-letter topic.
-pub fn fate(letters: Option<&str>) -> String {
+/// Describes where the dead records of a group with this dead-letter topic go.
+pub fn describe_dead_letters(letters: Option<&str>) -> String {
     match letters {
         Some(name) => format!("dead records go to {name}"),
         None => "dead records are only counted".to_owned(),

@@ -4,8 +4,8 @@ mod create;
 pub mod redrive;
 
 pub use create::{
-    DEAD_LETTERS_ENABLE, NewQueue, QueueCreation, check_takes_letters, create, default_settings, fate,
-    for_dead_letters, letter_bytes_max,
+    DEAD_LETTERS_ENABLE, NewQueue, QueueCreation, check_takes_letters, create, default_settings,
+    describe_dead_letters, for_dead_letters, letter_bytes_max,
 };
 
 use crate::OperationCause::{Cluster, Unfinished};
@@ -42,7 +42,7 @@ pub fn dead_letter_topic(settings: &BTreeMap<String, String>) -> Option<String> 
     settings.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).cloned()
 }
 
-/// Gives all receipts the same outcome. Fails unless each of them counts.
+/// Gives all receipts the same outcome. Fails unless the cluster accepts each of them.
 pub async fn acknowledge(
     client: &Client,
     topic: &str,
@@ -61,7 +61,7 @@ pub async fn acknowledge(
 
 /// Waits until a group has progress in all partitions of a topic, and returns its lag there. The leaders save
 /// that progress, because a reset would repeat the records of workers that run already.
-pub async fn begin(
+pub async fn await_progress(
     client: &Client,
     topic: &str,
     group: &str,

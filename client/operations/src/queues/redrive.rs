@@ -5,7 +5,7 @@
 //!
 //! Any writer of the dead-letter topic can make up a letter, so its headers alone do not choose a topic.
 
-use super::{RECORDS_AT_ONCE, acknowledge, begin, owned};
+use super::{RECORDS_AT_ONCE, acknowledge, await_progress, owned};
 use crate::OperationError;
 use crate::preview::usage::partitions;
 use futures::future::BoxFuture;
@@ -24,7 +24,7 @@ pub type LetterPosition = (i32, i64);
 /// The letters to send.
 #[derive(Debug)]
 pub struct RedrivePlan {
-    /// The group whose jobs have died.
+    /// The group whose jobs became dead letters.
     pub group: String,
     /// The topic with its letters.
     pub dead_letter_topic: String,
@@ -63,7 +63,7 @@ pub fn run<'a>(
     Box::pin(async move {
         let admin = client.admin();
         let topic = &plan.dead_letter_topic;
-        let memory = redrive_group(&plan.group);
+        let progress_group = redrive_group(&plan.group);
         let partitions = partitions(&admin.describe_topic(topic).await?);
         let defaults = owned(&[
             ("share.auto.offset.reset", "earliest"),
@@ -71,8 +71,8 @@ pub fn run<'a>(
             ("share.partition.max.record.locks", "10000"),
             ("share.record.lock.duration.ms", "300000"),
         ]);
-        admin.create_queue(&memory, defaults).await?;
-        let waiting = begin(client, topic, &memory, plan.timeout).await?;
+        admin.create_queue(&progress_group, defaults).await?;
+        let waiting = await_progress(client, topic, &progress_group, plan.timeout).await?;
         let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
         let builder = || client.producer().auto_create_topics(false).delivery_timeout(plan.timeout);
         let mut redrive = Redrive {
@@ -80,7 +80,7 @@ pub fn run<'a>(
             client,
             producer: builder().build()?,
             compressing: builder().compression(Compression::Gzip).build()?,
-            memory,
+            progress_group,
             ends,
             sent: BTreeMap::new(),
             foreign: 0,
@@ -89,9 +89,9 @@ pub fn run<'a>(
             held: BTreeMap::new(),
         };
         let ended = redrive.send_all(must_stop).await;
-        let Redrive { memory, sent, foreign, not_sent, of_other_topics, held, .. } = redrive;
+        let Redrive { progress_group, sent, foreign, not_sent, of_other_topics, held, .. } = redrive;
         let returned =
-            acknowledge(client, topic, &memory, held.into_values().collect(), &Outcome::Return).await;
+            acknowledge(client, topic, &progress_group, held.into_values().collect(), &Outcome::Return).await;
         let not_reached =
             waiting.saturating_sub(sent.values().sum::<u64>() + foreign + not_sent.len() as u64);
         Ok(RedriveReport {
@@ -112,8 +112,8 @@ struct Redrive<'a> {
     /// For records that fit their topic only when compressed. Every client can read gzip.
     compressing: Producer,
     /// The share group that remembers the letters that were sent.
-    memory: String,
-    /// The ends of the topic at the start. A record that dies again must not go round for ever.
+    progress_group: String,
+    /// The ends of the topic at the start. A record that becomes a dead letter again must not be redriven for ever.
     ends: BTreeMap<TopicPartition, i64>,
     /// Number of records by topic.
     sent: BTreeMap<String, u64>,
@@ -126,7 +126,7 @@ struct Redrive<'a> {
 }
 
 /// Reason why a letter was not sent.
-enum Obstacle {
+enum SendFailure {
     /// Other letters may succeed.
     Letter(String),
     /// Like `Letter`, for a letter whose topic is not among the targets.
@@ -135,12 +135,12 @@ enum Obstacle {
     Cluster(Error),
 }
 
-impl From<Error> for Obstacle {
+impl From<Error> for SendFailure {
     fn from(error: Error) -> Self {
         if error.may_have_happened() || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Connection) {
-            return Obstacle::Cluster(error);
+            return SendFailure::Cluster(error);
         }
-        Obstacle::Letter(error.to_string())
+        SendFailure::Letter(error.to_string())
     }
 }
 
@@ -149,7 +149,7 @@ impl Redrive<'_> {
     async fn send_all(&mut self, must_stop: &mut (dyn FnMut() -> bool + Send)) -> Result<(), OperationError> {
         let options = ReceiveOptions::default().max_records(RECORDS_AT_ONCE);
         loop {
-            match self.client.receive(&self.plan.dead_letter_topic, &self.memory, options).await {
+            match self.client.receive(&self.plan.dead_letter_topic, &self.progress_group, options).await {
                 Err(error) if error.reason() == Some(Reason::QueueFull) => return Ok(()),
                 Ok(letters) if letters.is_empty() => return Ok(()),
                 letters => self.send_batch(letters?).await?,
@@ -168,29 +168,29 @@ impl Redrive<'_> {
             let place = (letter.partition, letter.offset);
             let is_again = self.held.insert(place, receipt).is_some();
             let is_new = self.ends.get(&letter.topic_partition()).is_none_or(|end| letter.offset >= *end);
-            if is_again || is_new || matches!(started.last(), Some((_, Err(Obstacle::Cluster(_))))) {
+            if is_again || is_new || matches!(started.last(), Some((_, Err(SendFailure::Cluster(_))))) {
                 continue;
             }
             if header(&letter, "group") == Some(self.plan.group.as_str()) {
-                let sending = self.start(&letter).await;
-                started.push((place, sending));
+                let pending = self.start(&letter).await;
+                started.push((place, pending));
             } else {
                 self.foreign += 1;
                 finished.extend(self.held.remove(&place));
             }
         }
-        for (place, sending) in started {
-            match async { self.finish(sending?).await }.await {
+        for (place, pending) in started {
+            match async { self.finish(pending?).await }.await {
                 Ok(topic) => {
                     *self.sent.entry(topic).or_default() += 1;
                     finished.extend(self.held.remove(&place));
                 }
-                Err(Obstacle::Letter(why)) => drop(self.not_sent.insert(place, why)),
-                Err(Obstacle::OtherTopic(why)) => {
+                Err(SendFailure::Letter(why)) => drop(self.not_sent.insert(place, why)),
+                Err(SendFailure::OtherTopic(why)) => {
                     self.not_sent.insert(place, why);
                     self.of_other_topics.insert(place);
                 }
-                Err(Obstacle::Cluster(error)) => {
+                Err(SendFailure::Cluster(error)) => {
                     self.not_sent.insert(place, error.to_string());
                     if ended.is_ok() || error.may_have_happened() {
                         ended = Err(OperationError::from(error));
@@ -198,17 +198,23 @@ impl Redrive<'_> {
                 }
             }
         }
-        acknowledge(self.client, &self.plan.dead_letter_topic, &self.memory, finished, &Outcome::Accept)
-            .await
-            .and(ended)
+        acknowledge(
+            self.client,
+            &self.plan.dead_letter_topic,
+            &self.progress_group,
+            finished,
+            &Outcome::Accept,
+        )
+        .await
+        .and(ended)
     }
 
     /// Gives a letter's record to the producer.
-    async fn start(&self, letter: &ConsumerRecord) -> Result<Sending, Obstacle> {
-        let unfit = || Obstacle::Letter("its headers do not name a record".to_owned());
+    async fn start(&self, letter: &ConsumerRecord) -> Result<PendingSend, SendFailure> {
+        let unfit = || SendFailure::Letter("its headers do not name a record".to_owned());
         let (tp, offset) = source(letter).ok_or_else(unfit)?;
         let unknown = || {
-            Obstacle::OtherTopic(format!(
+            SendFailure::OtherTopic(format!(
                 "it names topic {:?}, which is missing, hidden from this user, or not among the group's topics \
                  that were chosen; `strandline queue redrive TOPIC GROUP` chooses one",
                 tp.topic
@@ -221,7 +227,7 @@ impl Redrive<'_> {
         let is_bare = id.is_none() && letter.key.is_none() && letter.value.is_none();
         if let Some(why) = header(letter, "no.copy").or(is_bare.then_some("no key and no value")) {
             let gone =
-                || Obstacle::Letter(format!("it has no copy ({why}), and {tp} no longer has the record"));
+                || SendFailure::Letter(format!("it has no copy ({why}), and {tp} no longer has the record"));
             copy = self.read(&tp, offset).await?.ok_or_else(gone)?;
             // The offset has another record if the topic was created again, or after an unclean election.
             let expected = format!("{}/{}/{offset}/{}/", topic.id.0, tp.partition, copy.leader_epoch);
@@ -229,7 +235,7 @@ impl Redrive<'_> {
             if id.is_none_or(|id| !id.starts_with(&expected))
                 && header(letter, "checksum") != Some(checksum.as_str())
             {
-                return Err(Obstacle::Letter(format!(
+                return Err(SendFailure::Letter(format!(
                     "it has no copy ({why}), and offset {offset} of {tp} may have another record by now; look at it \
                      with `strandline consume`"
                 )));
@@ -247,23 +253,23 @@ impl Redrive<'_> {
             .into_iter()
             .filter(|it| !it.key.starts_with(HEADER_PREFIX.as_bytes()))
             .fold(record, Record::with_header);
-        Ok(Sending { handle: self.producer.send(record.clone()).await?, record })
+        Ok(PendingSend { handle: self.producer.send(record.clone()).await?, record })
     }
 
     /// Waits until a record is in its topic, and returns the topic's name.
-    async fn finish(&self, sending: Sending) -> Result<String, Obstacle> {
-        let delivery = match sending.handle.await {
+    async fn finish(&self, pending: PendingSend) -> Result<String, SendFailure> {
+        let delivery = match pending.handle.await {
             // The fault may be that of another record in the batch.
             Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
-                self.producer.send(sending.record).await?.await?
+                self.producer.send(pending.record).await?.await?
             }
             Err(error) if is_too_large(&error) && !error.may_have_happened() => {
-                self.compressing.send(sending.record).await?.await?
+                self.compressing.send(pending.record).await?.await?
             }
             delivery => delivery?,
         };
         if delivery.key_deduplicated() && !self.compares_ids(&delivery.topic).await? {
-            return Err(Obstacle::Letter(format!(
+            return Err(SendFailure::Letter(format!(
                 "topic {} drops the record as a duplicate; wait for its dedup.window.ms, or use \
                  --id-header NAME with dedup.key=header:NAME",
                 delivery.topic
@@ -297,8 +303,8 @@ impl Redrive<'_> {
     }
 }
 
-/// A record that the producer has taken.
-struct Sending {
+/// A record that the producer has accepted, and whose result is pending.
+struct PendingSend {
     handle: DeliveryHandle,
     record: Record,
 }

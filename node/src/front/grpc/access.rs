@@ -1,11 +1,11 @@
-//! The service `Access`: users, access rules, and questions about them.
+//! The service `Access`: users, ACLs, and permission checks.
 
-use super::answer::Answers;
 use super::login::{self, Login, split};
 use super::produce::MAX_THROTTLE;
-use super::{Answer, convert};
+use super::response::Respond;
+use super::{RpcResult, convert};
 use crate::access::quota::{self, Traffic};
-use crate::access::{Asked, Door, Identity, Resource};
+use crate::access::{Identity, Protocol, RequestDetails, Resource};
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::service::cluster::check_version;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
-use strandline_limits::{Affected, Bottleneck, ClientName, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Owner};
 use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
 use strandline_metadata::version::{CALLER_PERMISSIONS_SINCE, SCHEMA_REGISTRY_SINCE};
 use strandline_metadata::{
@@ -36,7 +36,7 @@ pub struct AccessFront {
     pub service: Arc<Service>,
 }
 
-impl Answers for AccessFront {
+impl Respond for AccessFront {
     fn error(&self, error: &ServeError) -> v1::Error {
         let mut wire = convert::error(self.context(), error);
         if let ServeError::Rejected(Rejection::Invalid(why)) = error {
@@ -50,7 +50,7 @@ impl Answers for AccessFront {
 /// Describes the quota of a gateway's caller. The gateway reports neither the topic nor the caller's address.
 fn gateway_quota(traffic: Traffic, user: &str) -> Bottleneck {
     let client = ClientName { user: format!("User:{user}").into(), ..ClientName::default() };
-    Bottleneck { limit: traffic.limit(), owner: Owner::Client(client), affected: Affected::Node }
+    Bottleneck { limit: traffic.limit(), owner: Owner::Client(client), affected: AffectedClients::Node }
 }
 
 impl AccessFront {
@@ -183,7 +183,7 @@ impl AccessFront {
                 return Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
             }
         };
-        // No listener audits what it leaves out of a list.
+        // No listener audits the entries that it omits from a list.
         let is_list = request.is_list;
         let allowed = request.questions.iter().map(|question| {
             let name = question.name.as_str();
@@ -202,7 +202,12 @@ impl AccessFront {
                 true => access.sees(&identity, operation, resource),
                 false => {
                     let change = if resource == Resource::Cluster { name } else { "" };
-                    access.allows(&identity, Asked { request: &request.request, change }, operation, resource)
+                    access.allows(
+                        &identity,
+                        RequestDetails { request: &request.request, change },
+                        operation,
+                        resource,
+                    )
                 }
             })
         });
@@ -227,12 +232,12 @@ pub(super) async fn gateway_caller(
 ) -> Result<Result<Identity, String>, ServeError> {
     let context = service.context();
     let identity = match authorization {
-        "" => Identity::anonymous(host).at(Door::Http),
+        "" => Identity::anonymous(host).with_protocol(Protocol::Http),
         header => {
             let Some(credentials) = login::credentials(header) else {
                 return Ok(Err("the authorization header is neither `Basic …` nor `Bearer …`".to_owned()));
             };
-            match context.access.log_in_at(credentials, host, Door::Http).await {
+            match context.access.log_in_over(credentials, host, Protocol::Http).await {
                 Ok(identity) => identity,
                 Err(error) if error.may_retry() => {
                     return Err(ServeError::ClusterNotReady(error.to_string()));
@@ -252,8 +257,8 @@ fn rejected(why: String) -> ServeError {
 }
 
 impl Access for AccessFront {
-    async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
-        // A certificate names its user even while no rights are checked.
+    async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> RpcResult<WhoAmIResponse> {
+        // A certificate names its user even while no permissions are checked.
         let identity = Login::take(&mut request).caller.identity().clone();
         Ok(Response::new(WhoAmIResponse {
             error: None,
@@ -267,8 +272,8 @@ impl Access for AccessFront {
         }))
     }
 
-    async fn list_users(&self, _: Request<ListUsersRequest>) -> Answer<ListUsersResponse> {
-        self.answer(self.service.newest_image().await.map(|image| {
+    async fn list_users(&self, _: Request<ListUsersRequest>) -> RpcResult<ListUsersResponse> {
+        self.respond(self.service.newest_image().await.map(|image| {
             let users = image.users.iter().filter(|(name, _)| !is_reserved(name));
             let users = users.map(|(name, credentials)| UserInfo {
                 name: name.to_string(),
@@ -279,9 +284,9 @@ impl Access for AccessFront {
         }))
     }
 
-    async fn export_users(&self, request: Request<ExportUsersRequest>) -> Answer<ExportUsersResponse> {
+    async fn export_users(&self, request: Request<ExportUsersRequest>) -> RpcResult<ExportUsersResponse> {
         let after = request.into_inner().after;
-        self.answer(self.service.newest_image().await.map(|image| {
+        self.respond(self.service.newest_image().await.map(|image| {
             let next = image.users.iter().filter(|(name, _)| name[..] > after[..] && !is_reserved(name));
             let users = next.take(EXPORTED_AT_ONCE).map(|(name, credentials)| StoredUser {
                 name: name.to_string(),
@@ -294,30 +299,30 @@ impl Access for AccessFront {
         }))
     }
 
-    async fn put_user(&self, request: Request<PutUserRequest>) -> Answer<AdminResponse> {
+    async fn put_user(&self, request: Request<PutUserRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(self.set_credentials(&caller, request).await)
     }
 
-    async fn delete_user(&self, request: Request<DeleteUserRequest>) -> Answer<DeleteUserResponse> {
+    async fn delete_user(&self, request: Request<DeleteUserRequest>) -> RpcResult<DeleteUserResponse> {
         let (caller, request) = split(request);
         let removed = self.remove_user(&caller, &request.name, request.keep_rules).await;
-        self.answer(removed.map(|rules_removed| DeleteUserResponse { error: None, rules_removed }))
+        self.respond(removed.map(|rules_removed| DeleteUserResponse { error: None, rules_removed }))
     }
 
-    async fn list_acls(&self, request: Request<ListAclsRequest>) -> Answer<ListAclsResponse> {
+    async fn list_acls(&self, request: Request<ListAclsRequest>) -> RpcResult<ListAclsResponse> {
         let rules = self.matching(&[request.into_inner().filter.unwrap_or_default()]).await;
-        self.answer(
+        self.respond(
             rules.map(|rules| ListAclsResponse { error: None, rules: rules.iter().map(wire).collect() }),
         )
     }
 
-    async fn add_acls(&self, request: Request<AddAclsRequest>) -> Answer<AdminResponse> {
+    async fn add_acls(&self, request: Request<AddAclsRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(self.add_rules(&caller, &request.rules).await)
     }
 
-    async fn remove_acls(&self, request: Request<RemoveAclsRequest>) -> Answer<RemoveAclsResponse> {
+    async fn remove_acls(&self, request: Request<RemoveAclsRequest>) -> RpcResult<RemoveAclsResponse> {
         let (caller, request) = split(request);
         let removed = async {
             let rules = self.matching(&request.filters).await?;
@@ -326,14 +331,14 @@ impl Access for AccessFront {
             }
             Ok(RemoveAclsResponse { error: None, removed: rules.iter().map(wire).collect() })
         };
-        self.answer(removed.await)
+        self.respond(removed.await)
     }
 
-    async fn check_access(&self, request: Request<CheckAccessRequest>) -> Answer<CheckAccessResponse> {
-        self.answer(self.check(request.into_inner()).await)
+    async fn check_access(&self, request: Request<CheckAccessRequest>) -> RpcResult<CheckAccessResponse> {
+        self.respond(self.check(request.into_inner()).await)
     }
 
-    async fn count_traffic(&self, request: Request<CountTrafficRequest>) -> Answer<CountTrafficResponse> {
+    async fn count_traffic(&self, request: Request<CountTrafficRequest>) -> RpcResult<CountTrafficResponse> {
         let request = request.into_inner();
         let traffic = match request.traffic() {
             TrafficKind::Produced => Traffic::Produced,
@@ -351,11 +356,12 @@ impl Access for AccessFront {
             Stage::Report | Stage::After => Duration::MAX,
         };
         let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
-        let turn = context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
+        let quota_delay =
+            context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
         let meters = self.service.grpc_meters(traffic);
-        let wait = match (turn, request.stage()) {
+        let wait = match (quota_delay, request.stage()) {
             (Err(debt), _) => debt,
-            (Ok(turn), Stage::Before) => turn.wait,
+            (Ok(quota_delay), Stage::Before) => quota_delay.wait,
             (Ok(_), Stage::During | Stage::After) => Duration::ZERO,
             (Ok(_), Stage::Report) => {
                 let waited = self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
@@ -364,7 +370,7 @@ impl Access for AccessFront {
             }
         };
         meters.throttle(wait.min(MAX_THROTTLE));
-        if turn.is_ok() {
+        if quota_delay.is_ok() {
             context.bottlenecks.throttled(wait, || gateway_quota(traffic, user));
         } else {
             context.bottlenecks.refused(gateway_quota(traffic, user));
@@ -373,7 +379,7 @@ impl Access for AccessFront {
         Ok(Response::new(CountTrafficResponse {
             error: None,
             has_quota: true,
-            refused: turn.is_err(),
+            refused: quota_delay.is_err(),
             wait_ms,
         }))
     }

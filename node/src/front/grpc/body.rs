@@ -1,11 +1,11 @@
-//! Limits for requests that are being received. tonic collects a message before anybody looks at it, on each
+//! Limits for requests that are being received. tonic collects a message before any handler sees it, on each
 //! of a connection's thousands of streams.
 //!
 //! Here large messages share memory, a message must keep arriving, and its lists and texts are counted.
 //! The bytes themselves pass unchanged.
 
-use super::shape::{self, Shape, Walk};
-use crate::front::receiving::{self, Budget, Held};
+use super::shape::{self, Shape, ShapeCheck};
+use crate::front::receiving::{self, Budget, BudgetPart};
 use crate::net;
 use bytes::Bytes;
 use futures::stream;
@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_limits::{ClientName, aside};
+use strandline_limits::{ClientName, offload};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -63,7 +63,7 @@ pub fn limit(mut request: Request<Body>, budget: &Budget, client: ClientName) ->
     request.map(|body| limited(body, message, largest, budget.part(Arc::new(client))))
 }
 
-fn limited(body: Body, message: Message, largest: usize, held: Held) -> Body {
+fn limited(body: Body, message: Message, largest: usize, held: BudgetPart) -> Body {
     let receiver = Receiver { body, message, largest, held, waited: Duration::ZERO };
     let frames = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
@@ -84,7 +84,7 @@ struct Message {
     received: usize,
     /// `None` for an unknown method.
     shape: Option<&'static Shape>,
-    walk: Option<Walk>,
+    shape_check: Option<ShapeCheck>,
     /// Whether a refusal also ends earlier requests of the stream, which may have had an effect.
     follows_writes: bool,
     /// Whether a costly message has arrived.
@@ -110,13 +110,14 @@ impl Message {
                 }
                 // The decoder refuses a compressed message.
                 let is_counted = length > receiving::SMALL_REQUEST_BYTES && self.prefix[0] == 0;
-                self.walk = self.shape.filter(|_| is_counted).map(|shape| Walk::new(shape, length));
+                self.shape_check =
+                    self.shape.filter(|_| is_counted).map(|shape| ShapeCheck::new(shape, length));
                 PREFIX + length
             } else {
                 let whole = PREFIX + self.length();
                 let taken = data.len().min(whole - self.received);
-                if let Some(walk) = &mut self.walk {
-                    walk.read(&data[..taken])?;
+                if let Some(shape_check) = &mut self.shape_check {
+                    shape_check.read(&data[..taken])?;
                 }
                 self.received += taken;
                 data = &data[taken..];
@@ -124,7 +125,10 @@ impl Message {
             };
             if self.received == whole {
                 self.received = 0;
-                self.is_costly |= self.walk.take().is_some_and(|walk| walk.tally.costly_bytes().is_some());
+                self.is_costly |= self
+                    .shape_check
+                    .take()
+                    .is_some_and(|shape_check| shape_check.cost.costly_bytes().is_some());
             }
         }
         Ok(())
@@ -146,7 +150,7 @@ struct Receiver {
     message: Message,
     largest: usize,
     /// The memory for the messages that the reader has not decoded.
-    held: Held,
+    held: BudgetPart,
     /// Time spent waiting for the rest of the message.
     waited: Duration,
 }
@@ -167,7 +171,7 @@ impl Receiver {
             self.body.frame().await?
         } else {
             let began = Instant::now();
-            let overdue = self.held.overdue(self.waited, receiving::PATIENCE, unfinished);
+            let overdue = self.held.overdue(self.waited, receiving::RECEIVE_TIMEOUT, unfinished);
             let frame = tokio::select! {
                 biased;
                 frame = self.body.frame() => frame?,
@@ -188,7 +192,7 @@ impl Receiver {
             return Some(Err(status));
         }
         if std::mem::take(&mut self.message.is_costly) {
-            aside::begin().await;
+            offload::begin().await;
         }
         if !self.held.is_empty() {
             // The room is for the message that this frame continues. The next one asks for its own.
@@ -343,6 +347,6 @@ mod tests {
         assert_eq!(next(&mut body).await, Ok(1));
         let began = Instant::now();
         assert_eq!(next(&mut body).await, Err(Code::DeadlineExceeded));
-        assert_eq!(began.elapsed(), receiving::PATIENCE);
+        assert_eq!(began.elapsed(), receiving::RECEIVE_TIMEOUT);
     }
 }

@@ -4,7 +4,7 @@
 use super::fetch_body::Outgoing;
 use super::login::{Login, login_ended};
 use super::produce::MAX_THROTTLE;
-use super::stream_rights::StreamRights;
+use super::stream_permissions::StreamPermissions;
 use super::{LONG_LIST, MAX_LISTED, convert};
 use crate::access::quota::Traffic;
 use crate::error::ServeError;
@@ -15,7 +15,7 @@ use crate::remote::{Load, Miss};
 use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Disconnect, Recipient, Repeats, Reservation, aside};
+use strandline_limits::{Disconnect, Recipient, RepeatLimit, Reservation, offload};
 use strandline_metadata::AclOperation;
 use strandline_record::{Isolation, LeaderEpoch, Offset};
 use strandline_wire::v1;
@@ -45,7 +45,7 @@ pub fn serve(
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let stopping = login.caller.context().stopping.clone();
         let expired = login.expired();
-        let mut rights = StreamRights::new(login, AclOperation::Read);
+        let mut permissions = StreamPermissions::new(login, AclOperation::Read);
         tokio::pin!(expired);
         loop {
             let next = std::pin::pin!(requests.message());
@@ -57,18 +57,19 @@ pub fn serve(
                     let _ = tx.send(Err(login_ended())).await;
                     break;
                 }
-                request = aside::on_demand(next) => request,
+                request = offload::on_demand(next) => request,
             };
             let Ok(Some(mut request)) = request else { break };
-            if let Err(status) = rights.renew().await {
+            if let Err(status) = permissions.renew().await {
                 let _ = tx.send(Err(status)).await;
                 break;
             }
             let is_long = request.partitions.len() > LONG_LIST;
-            let denied = aside::run_if(is_long, async { take_denied(&mut rights, &mut request) }).await;
+            let denied =
+                offload::run_if(is_long, async { take_denied(&mut permissions, &mut request) }).await;
             let Ok(slot) = in_flight.clone().acquire_owned().await else { break };
             let tx = tx.clone();
-            let caller = rights.login.caller.clone();
+            let caller = permissions.login.caller.clone();
             let recipient = recipient.clone();
             let began = Instant::now();
             let span = spans::Request::fetch("grpc", request.partitions.len());
@@ -86,7 +87,7 @@ pub fn serve(
                     () = closed.closed() => {}
                     () = async {
                         throttle(&caller, &mut request).await;
-                        let (mut response, memory) = answer(&caller.service, &request, &recipient).await;
+                        let (mut response, memory) = wait_for_response(&caller.service, &request, &recipient).await;
                         response.partitions.extend(denied.iter().cloned());
                         broker.context().meters.grpc.fetch.took.record(began.elapsed());
                         if span.is_traced() {
@@ -114,7 +115,7 @@ pub fn serve(
                 }
                 drop(slot);
             });
-            crate::env::spawn(aside::run_if(is_long, serving));
+            crate::env::spawn(offload::run_if(is_long, serving));
         }
     });
     rx
@@ -122,17 +123,20 @@ pub fn serve(
 
 /// Takes the partitions of unknown topics and of those that the client may not read out of the request, also
 /// often repeated ones, and returns their results.
-fn take_denied(rights: &mut StreamRights, request: &mut v1::FetchRequest) -> Vec<v1::FetchPartitionResult> {
+fn take_denied(
+    permissions: &mut StreamPermissions,
+    request: &mut v1::FetchRequest,
+) -> Vec<v1::FetchPartitionResult> {
     let mut denied = Vec::new();
     let is_counted = (FetchWait::UNCOUNTED_PARTITIONS + 1..=MAX_LISTED).contains(&request.partitions.len());
-    let mut mentions = Repeats::default();
+    let mut mentions = RepeatLimit::default();
     request.partitions.retain(|wanted| {
         let count =
             |tp| if is_counted { mentions.count(tp).map_err(ServeError::InvalidRequest) } else { Ok(()) };
-        let Err(error) = rights.partition(&wanted.topic_id, wanted.partition).and_then(count) else {
+        let Err(error) = permissions.partition(&wanted.topic_id, wanted.partition).and_then(count) else {
             return true;
         };
-        let error = Some(convert::error(rights.login.caller.context(), &error));
+        let error = Some(convert::error(permissions.login.caller.context(), &error));
         denied.push(v1::FetchPartitionResult { error, ..blank(wanted) });
         false
     });
@@ -188,7 +192,7 @@ fn counted(broker: &Broker, caller: &Caller, mut response: v1::FetchResponse) ->
 }
 
 /// Waits until there is enough data for a response, or the request's time is up.
-async fn answer(
+async fn wait_for_response(
     service: &Service,
     request: &v1::FetchRequest,
     recipient: &Recipient,

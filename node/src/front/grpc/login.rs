@@ -1,10 +1,10 @@
-//! Logins and rights of gRPC clients. Each call passes here before it reaches its service: the client's
-//! identity is established and, where the method needs a right on the cluster, the right is checked before
+//! Logins and permissions of gRPC clients. Each call passes here before it reaches its service: the client's
+//! identity is established and, where the method needs a permission on the cluster, the permission is checked before
 //! the request is read.
 
-use super::rules::{self, Needs};
+use super::rules::{self, Requirement};
 use super::{body, fetch_body, forwarded, produce};
-use crate::access::{Credentials, Identity, LoginError, Resource, Rights, Secret};
+use crate::access::{Credentials, Identity, LoginError, Permissions, Resource, Secret};
 use crate::context::Context;
 use crate::front::receiving::Budget;
 use crate::net::Remote;
@@ -97,7 +97,7 @@ where
                     head.extensions.insert(login);
                     let request = body::limit(Request::from_parts(head, body), &receiving, client);
                     let handling = std::pin::pin!(inner.call(produce::keep_body(request)));
-                    let mut response = strandline_limits::aside::on_demand(handling).await?;
+                    let mut response = strandline_limits::offload::on_demand(handling).await?;
                     if let Some(id) = cluster {
                         response
                             .headers_mut()
@@ -149,14 +149,14 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
         }));
     }
     let is_checked = proof.is_some() || !service.is_open();
-    let rights = Rights::new(identity);
+    let permissions = Permissions::new(identity);
     let client_id = client_id(&request.headers).into();
-    let mut caller = Caller { service, rights, client_id, request: method, documented: None };
+    let mut caller = Caller { service, permissions, client_id, request: method, documented: None };
     if let Some(user) = forwarded::user(&caller, &request.headers)? {
-        caller.rights = Rights::new(user);
+        caller.permissions = Permissions::new(user);
     }
     let caller = Arc::new(caller);
-    if let Needs::Cluster(operation) = needs {
+    if let Requirement::Cluster(operation) = needs {
         caller.may(operation, Resource::Cluster).map_err(forwarded::denied)?;
     }
     Ok(Login { caller, is_checked, proof, version })
@@ -247,7 +247,7 @@ impl Login {
         request.extensions_mut().remove().expect("`LoginLayer` attaches a login to every call")
     }
 
-    /// `None` if the client's rights are not checked.
+    /// `None` if the client's permissions are not checked.
     pub fn identity(&self) -> Option<&Identity> {
         self.is_checked.then(|| self.caller.identity())
     }
@@ -279,7 +279,7 @@ impl Login {
         if let Some(proof) = self.proof.clone().filter(|_| !who.sender().is_node) {
             let sender = context.access.log_in(proof, &who.sender().host).await.map_err(refused)?;
             let identity = who.with_sender(sender);
-            Arc::make_mut(&mut self.caller).rights = Rights::new(identity);
+            Arc::make_mut(&mut self.caller).permissions = Permissions::new(identity);
         }
         self.version = version;
         Ok(true)

@@ -1,16 +1,16 @@
-//! The produce stream: requests are decoded, appended on the same task, and answered as their batches become
-//! durable. Three limits slow down a client that is too fast: the quota of its user, the requests in flight on the
-//! stream, and the room in the node's journal. Beyond any of them the stream is not read, so that HTTP/2 flow control
-//! stops the client.
+//! The produce stream: requests are decoded and appended on the same task, and get their responses as their batches
+//! become durable. Three limits slow down a client that is too fast: the quota of its user, the requests in flight on
+//! the stream, and the room in the node's journal. Beyond any of them the stream is not read, so that HTTP/2 flow
+//! control stops the client.
 
-use super::answer::Reply;
 use super::body::Pause;
 use super::login::{Login, login_ended};
-use super::stream_rights::StreamRights;
+use super::response::Reply;
+use super::stream_permissions::StreamPermissions;
 use super::{LONG_LIST, MAX_LISTED, convert};
 use crate::access::quota::Traffic;
 use crate::context::Context;
-use crate::context::meters::Sent;
+use crate::context::meters::SentVolume;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::aside;
+use strandline_limits::offload;
 use strandline_metadata::AclOperation;
 use strandline_wire::produce::{PATH, RequestDecoder};
 use strandline_wire::v1;
@@ -37,14 +37,14 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-/// Maximum requests of one stream that are unanswered, or whose responses the client has not taken.
+/// Maximum requests of one stream that have no response yet, or whose responses the client has not read.
 const MAX_IN_FLIGHT: usize = 256;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time for which a request waits because of the client's quota. The SDK gives up after 10 s and
 /// more.
 pub(super) const MAX_THROTTLE: Duration = Duration::from_secs(8);
-/// Time for open requests to be answered when a stream ends with an error.
-const LAST_ANSWERS: Duration = Duration::from_secs(5);
+/// Time for open requests to complete when a stream ends with an error.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a produce stream, which this module reads itself. tonic gets an empty body instead.
 #[derive(Clone)]
@@ -68,9 +68,10 @@ pub fn kept_body<T>(request: &mut tonic::Request<T>) -> Result<(Body, Pause), St
         .ok_or_else(|| Status::internal("the request has no body"))
 }
 
-/// A response, and the place in flight that its request holds until tonic takes the response.
-type Answer = Result<(v1::ProduceResponse, OwnedSemaphorePermit), Status>;
-pub type Responses = Map<ReceiverStream<Answer>, fn(Answer) -> Result<v1::ProduceResponse, Status>>;
+/// A response, and the in-flight slot that its request holds until tonic takes the response.
+type QueuedResponse = Result<(v1::ProduceResponse, OwnedSemaphorePermit), Status>;
+pub type Responses =
+    Map<ReceiverStream<QueuedResponse>, fn(QueuedResponse) -> Result<v1::ProduceResponse, Status>>;
 
 /// Reads requests from a body.
 struct Reader {
@@ -111,9 +112,9 @@ pub fn serve(login: Login, (body, pause): (Body, Pause)) -> Responses {
         let serving = async {
             let ended = read(login, requests, &in_flight, &tx).await;
             if ended.is_err() {
-                // The open requests are answered first, so that the client knows their outcome.
-                let answered = in_flight.acquire_many(MAX_IN_FLIGHT as u32);
-                let _ = tokio::time::timeout(LAST_ANSWERS, answered).await;
+                // The open requests get their responses first, so that the client knows their outcome.
+                let all_responded = in_flight.acquire_many(MAX_IN_FLIGHT as u32);
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, all_responded).await;
             }
             ended
         };
@@ -127,7 +128,7 @@ pub fn serve(login: Login, (body, pause): (Body, Pause)) -> Responses {
             let _ = tx.try_send(Err(status));
         }
     });
-    let take: fn(Answer) -> _ = |answer| answer.map(|(response, _)| response);
+    let take: fn(QueuedResponse) -> _ = |queued| queued.map(|(response, _)| response);
     ReceiverStream::new(rx).map(take)
 }
 
@@ -136,11 +137,11 @@ async fn read(
     login: Login,
     mut requests: Reader,
     in_flight: &Arc<Semaphore>,
-    tx: &mpsc::Sender<Answer>,
+    tx: &mpsc::Sender<QueuedResponse>,
 ) -> Result<(), Status> {
     let service = login.caller.service.clone();
     let mut expired = pin!(login.expired());
-    let mut rights = StreamRights::new(login, AclOperation::Write);
+    let mut permissions = StreamPermissions::new(login, AclOperation::Write);
     let mut overdraft = Overdraft::default();
     loop {
         // The stream gives up its memory for requests while it waits for its quota, or for its client to take responses.
@@ -158,23 +159,24 @@ async fn read(
             }
         }
         let admitted = {
-            let admitting = pin!(admit(&service, &mut requests, &mut rights, &mut overdraft, in_flight, tx));
+            let admitting =
+                pin!(admit(&service, &mut requests, &mut permissions, &mut overdraft, in_flight, tx));
             tokio::select! {
                 biased;
                 () = &mut expired => return Err(login_ended()),
-                admitted = aside::on_demand(admitting) => admitted?,
+                admitted = offload::on_demand(admitting) => admitted?,
             }
         };
         let Some(admitted) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
         let is_long = admitted.request.partitions.len() > LONG_LIST;
-        if aside::run_if(is_long, pin!(start(&service, &mut rights, admitted, tx))).await.is_break() {
+        if offload::run_if(is_long, pin!(start(&service, &mut permissions, admitted, tx))).await.is_break() {
             return Ok(());
         }
     }
 }
 
-/// A request that has waited for its quota and for a place on the stream.
+/// A request that has waited for its quota and for a slot on the stream.
 struct AdmittedRequest {
     request: v1::ProduceRequest,
     /// Set if the user's quota refuses the request.
@@ -183,13 +185,13 @@ struct AdmittedRequest {
     responder: Responder,
 }
 
-/// Sends the response to one request, and holds the request's place on the stream until then.
+/// Sends the response to one request, and holds the request's slot on the stream until then.
 struct Responder {
     context: Arc<Context>,
     began: Instant,
     /// The time for which the client's next request may have to wait for its quota.
     throttle: Duration,
-    tx: mpsc::Sender<Answer>,
+    tx: mpsc::Sender<QueuedResponse>,
     slot: OwnedSemaphorePermit,
 }
 
@@ -203,33 +205,33 @@ impl Responder {
     }
 }
 
-/// Reads the next request, and waits for the user's quota and for a place on the stream. Returns `None` if
+/// Reads the next request, and waits for the user's quota and for a slot on the stream. Returns `None` if
 /// the client has ended the stream or is gone.
 async fn admit(
     service: &Service,
     requests: &mut Reader,
-    rights: &mut StreamRights,
+    permissions: &mut StreamPermissions,
     overdraft: &mut Overdraft,
     in_flight: &Arc<Semaphore>,
-    tx: &mpsc::Sender<Answer>,
+    tx: &mpsc::Sender<QueuedResponse>,
 ) -> Result<Option<AdmittedRequest>, Status> {
     let Some(request) = requests.next().await? else { return Ok(None) };
-    rights.renew().await?;
+    permissions.renew().await?;
 
     // Before the request has an effect, so that a client that gives up may send it again.
-    let caller = &rights.login.caller;
+    let caller = &permissions.login.caller;
     let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
     let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
     let unacknowledged = if request.acks() == v1::Acks::NoAcks { Some(&mut *overdraft) } else { None };
-    let turn = tokio::select! {
+    let quota_delay = tokio::select! {
         biased;
-        turn = caller.turn_to_write(bytes, limit, unacknowledged, requests.pause.memory_wanted()) => turn,
+        quota_delay = caller.admit_write(bytes, limit, unacknowledged, requests.pause.memory_wanted()) => quota_delay,
         // The client has given up, and sends these requests again on another stream.
         () = tx.closed() => return Ok(None),
     };
 
     let written = request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition));
-    let delay = turn.as_ref().ok().map(|turn| turn.wait);
+    let delay = quota_delay.as_ref().ok().map(|quota_delay| quota_delay.wait);
     caller.report_quota(Traffic::Produced, delay, written.map(|tp| tp.topic));
 
     let began = Instant::now();
@@ -241,13 +243,13 @@ async fn admit(
     });
 
     // Other clients of the user add to the debt, so the next request may wait as long as this one did.
-    let mut throttle = match &turn {
-        Ok(turn) => turn.throttle.min(MAX_THROTTLE),
+    let mut throttle = match &quota_delay {
+        Ok(quota_delay) => quota_delay.throttle.min(MAX_THROTTLE),
         Err(_) => MAX_THROTTLE,
     };
     throttle += overdraft.owed().unwrap_or_default();
     let responder = Responder { context: service.context().clone(), began, throttle, tx: tx.clone(), slot };
-    Ok(Some(AdmittedRequest { request, refusal: turn.err(), span, responder }))
+    Ok(Some(AdmittedRequest { request, refusal: quota_delay.err(), span, responder }))
 }
 
 pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
@@ -260,9 +262,9 @@ pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
 /// Appends the batches of a request. Breaks if the client has gone while the request waited for room in the journal.
 async fn start(
     service: &Service,
-    rights: &mut StreamRights,
+    permissions: &mut StreamPermissions,
     admitted: AdmittedRequest,
-    tx: &mpsc::Sender<Answer>,
+    tx: &mpsc::Sender<QueuedResponse>,
 ) -> ControlFlow<()> {
     let AdmittedRequest { request, mut refusal, span, responder } = admitted;
     let request_id = request.request_id;
@@ -295,12 +297,12 @@ async fn start(
         v1::Acks::NoAcks => Acks::None,
     };
     // Copied, because a slice would keep the whole received buffer in memory until the response.
-    let names: Vec<(Bytes, i32, Sent)> = request
+    let names: Vec<(Bytes, i32, SentVolume)> = request
         .partitions
         .iter()
-        .map(|p| (Bytes::copy_from_slice(&p.topic_id), p.partition, Sent::of(&p.batches)))
+        .map(|p| (Bytes::copy_from_slice(&p.topic_id), p.partition, SentVolume::of(&p.batches)))
         .collect();
-    let answering = rights.login.caller.service.clone();
+    let shared_service = permissions.login.caller.service.clone();
     let done = Box::new(move |results: Vec<ProduceResult>| {
         span.produced(&results);
         let partitions = names
@@ -310,9 +312,9 @@ async fn start(
                 if let Ok(produced) = &result
                     && !produced.duplicate
                 {
-                    answering.context().meters.grpc.produce.produced(sent, produced.repeats.len());
+                    shared_service.context().meters.grpc.produce.produced(sent, produced.repeats.len());
                 }
-                wire_result(&answering, topic_id, partition, result)
+                wire_result(&shared_service, topic_id, partition, result)
             })
             .collect();
         responder.send(request_id, partitions);
@@ -322,17 +324,17 @@ async fn start(
     let refusal = if request.transactional_id.is_empty() {
         None
     } else {
-        enlist(&mut appends, rights, &request).await.err()
+        enlist(&mut appends, permissions, &request).await.err()
     };
     let bytes = request.partitions.iter().map(|wanted| wanted.batches.len()).sum();
     let first = &request.partitions[0];
     let first = convert::topic_partition(&first.topic_id, first.partition).ok();
-    if !appends.admit(rights.login.caller.name(), bytes, first, tx.closed()).await {
+    if !appends.admit(permissions.login.caller.name(), bytes, first, tx.closed()).await {
         return ControlFlow::Break(());
     }
     for wanted in request.partitions {
         let to = match &refusal {
-            None => rights.partition(&wanted.topic_id, wanted.partition),
+            None => permissions.partition(&wanted.topic_id, wanted.partition),
             Some(refusal) => Err(refusal.clone()),
         };
         appends.append(to, convert::epoch_of(wanted.leader_epoch), wanted.batches).await;
@@ -343,13 +345,15 @@ async fn start(
 /// Adds the partitions that the client may write to, to its transaction. An error refuses all batches.
 async fn enlist(
     appends: &mut Appends<'_>,
-    rights: &mut StreamRights,
+    permissions: &mut StreamPermissions,
     request: &v1::ProduceRequest,
 ) -> Result<(), ServeError> {
-    rights.login.caller.may_transact(&request.transactional_id)?;
+    permissions.login.caller.may_transact(&request.transactional_id)?;
     let mut allowed = Vec::with_capacity(request.partitions.len());
     for wanted in &request.partitions {
-        allowed.extend(rights.partition(&wanted.topic_id, wanted.partition).map(|tp| (tp, &wanted.batches)));
+        allowed.extend(
+            permissions.partition(&wanted.topic_id, wanted.partition).map(|tp| (tp, &wanted.batches)),
+        );
     }
     appends.enlist(TransactionFlow::Implicit, &request.transactional_id, allowed.into_iter()).await;
     Ok(())

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
-use strandline_limits::{Excess, Scope, Tally};
+use strandline_limits::{ExceededLimit, RequestCost, Scope};
 use tonic::Status;
 
 /// Longest text that is no document.
@@ -113,10 +113,10 @@ struct OpenMessage {
     outer: Scope,
 }
 
-/// The way through one request.
+/// The state of the check of one request.
 #[derive(Debug)]
-pub struct Walk {
-    pub tally: Tally,
+pub struct ShapeCheck {
+    pub cost: RequestCost,
     open: Vec<OpenMessage>,
     next: Next,
     position: usize,
@@ -125,11 +125,11 @@ pub struct Walk {
     varint: (u64, u32),
 }
 
-impl Walk {
-    pub fn new(shape: &'static Shape, length: usize) -> Walk {
-        let mut tally = Tally::default();
-        let open = vec![OpenMessage { shape, end: length, outer: tally.enter() }];
-        Walk { tally, open, next: Next::Key, position: 0, fields: 0, varint: (0, 0) }
+impl ShapeCheck {
+    pub fn new(shape: &'static Shape, length: usize) -> ShapeCheck {
+        let mut cost = RequestCost::default();
+        let open = vec![OpenMessage { shape, end: length, outer: cost.enter() }];
+        ShapeCheck { cost, open, next: Next::Key, position: 0, fields: 0, varint: (0, 0) }
     }
 
     /// Reads the next bytes of the request.
@@ -140,7 +140,7 @@ impl Walk {
                 (content, data) = data.split_at(data.len().min(end - self.position));
                 self.position += content.len();
                 if is_packed {
-                    self.tally
+                    self.cost
                         .elements(content.iter().filter(|byte| **byte < 0x80).count())
                         .map_err(refused)?;
                 }
@@ -164,7 +164,7 @@ impl Walk {
                 self.next = Next::Key;
             }
             while let Some(message) = self.open.pop_if(|message| message.end <= self.position) {
-                self.tally.leave(message.outer).map_err(refused)?;
+                self.cost.leave(message.outer).map_err(refused)?;
             }
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Walk {
         }
         let field = self.open.last().and_then(|message| message.shape.0.get(&(key >> 3))).copied();
         if field.is_some_and(|field| field.is_list) {
-            self.tally.elements(1).map_err(refused)?;
+            self.cost.elements(1).map_err(refused)?;
         }
         match key & 7 {
             0 => Ok(Next::Number),
@@ -196,15 +196,17 @@ impl Walk {
         let end = self.position + length;
         let counted = match field {
             None | Some(Field { kind: "bytes", .. }) => Ok(()),
-            Some(Field { kind: "string", is_document: true, .. }) => self.tally.text(length),
-            Some(Field { kind: "string", .. }) if length > TEXT_MAX => Err(Excess::Text { max: TEXT_MAX }),
-            Some(Field { kind: "string", is_list: true, .. }) => self.tally.text(length),
-            Some(Field { kind: "string", .. }) => self.tally.name(length),
+            Some(Field { kind: "string", is_document: true, .. }) => self.cost.text(length),
+            Some(Field { kind: "string", .. }) if length > TEXT_MAX => {
+                Err(ExceededLimit::Text { max: TEXT_MAX })
+            }
+            Some(Field { kind: "string", is_list: true, .. }) => self.cost.text(length),
+            Some(Field { kind: "string", .. }) => self.cost.name(length),
             Some(Field { kind, .. }) => {
                 let Some(shape) = PROTOCOL.messages.get(kind) else {
                     return Ok(Next::Content { end, is_packed: true });
                 };
-                self.open.push(OpenMessage { shape, end, outer: self.tally.enter() });
+                self.open.push(OpenMessage { shape, end, outer: self.cost.enter() });
                 return if self.open.len() > DEPTH_MAX { Err(malformed()) } else { Ok(Next::Key) };
             }
         };
@@ -212,7 +214,7 @@ impl Walk {
     }
 }
 
-fn refused(excess: Excess) -> Status {
+fn refused(excess: ExceededLimit) -> Status {
     Status::out_of_range(excess.to_string())
 }
 
@@ -231,8 +233,8 @@ mod tests {
         let shape = of_method(&format!("/strandline.v1.{method}")).unwrap();
         let bytes = request.encode_to_vec();
         let [whole, cut] = [bytes.len(), 3].map(|size| {
-            let mut walk = Walk::new(shape, bytes.len());
-            let refused = bytes.chunks(size).try_for_each(|data| walk.read(data)).err();
+            let mut shape_check = ShapeCheck::new(shape, bytes.len());
+            let refused = bytes.chunks(size).try_for_each(|data| shape_check.read(data)).err();
             refused.map(|status| status.message().to_owned()).unwrap_or_default()
         });
         assert_eq!(whole, cut);
@@ -257,11 +259,11 @@ mod tests {
             refusal("Transactions/AddTransactionOffsets", &request)
         };
         assert_eq!(commit(255, 10_000), "");
-        assert_eq!(commit(1, 250_001), Excess::Elements.to_string());
-        assert_eq!(commit(30_000, 2_000), Excess::RepeatedNames.to_string());
-        assert_eq!(commit(TEXT_MAX + 1, 0), Excess::Text { max: TEXT_MAX }.to_string());
+        assert_eq!(commit(1, 250_001), ExceededLimit::Elements.to_string());
+        assert_eq!(commit(30_000, 2_000), ExceededLimit::RepeatedNames.to_string());
+        assert_eq!(commit(TEXT_MAX + 1, 0), ExceededLimit::Text { max: TEXT_MAX }.to_string());
         let receive = |count| v1::ReceiveRequest { partitions: vec![300; count], ..Default::default() };
         assert_eq!(refusal("Queues/Receive", &receive(200_000)), "");
-        assert_eq!(refusal("Queues/Receive", &receive(250_001)), Excess::Elements.to_string());
+        assert_eq!(refusal("Queues/Receive", &receive(250_001)), ExceededLimit::Elements.to_string());
     }
 }

@@ -1,34 +1,34 @@
-//! One Kafka connection. Requests are processed and answered in the order of their arrival.
+//! One Kafka connection. Requests are processed, and get their responses, in the order of their arrival.
 //!
 //! ```text
-//! read ─▶ request ─┬─ Produce: appended at once, answered when durable ──┐
+//! read ─▶ request ─┬─ Produce: appended at once, response when durable ──┐
 //!                  └─ others: one at a time, to their end ───────────────┴─▶ queue ─▶ write
 //! ```
 //!
 //! While a request waits (long polling, a rebalance) the socket is watched, so that the work ends as soon as
 //! the client disconnects.
 //!
-//! Where clients must log in, a client that has not is served only the requests of a login (`sasl`), all its
+//! Where clients must log in, an unauthenticated client is served only the requests of a login (`sasl`), all its
 //! frames are small, and its time is limited.
 //!
-//! Limits: the size of a frame; a frame that has begun must keep arriving; the number of unanswered produce
+//! Limits: the size of a frame; a frame that has begun must keep arriving; the number of outstanding produce
 //! requests; bytes of responses that the client has not read, above which no further request is processed. A
 //! client that sends no request or reads nothing for `connections.max.idle.ms` is disconnected. That happens sooner only
 //! before a login, and when connections or the memory for responses run out.
 
 use super::KafkaFront;
 use super::api::produce;
-use super::call::{Call, Pending, Refusal};
+use super::call::{Call, PendingResponse, Refusal};
 use super::dispatch;
 use super::frame::{FrameError, Frames};
-use super::late::Connection;
-use super::listener::Stranger;
-use super::overtaking::RefusedBatches;
+use super::late_requests::Connection;
+use super::listener::UnauthenticatedConnection;
+use super::refused_batches::RefusedBatches;
 use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
 use crate::env::WritePinned;
-use crate::front::receiving::{self, Held};
+use crate::front::receiving::{self, BudgetPart};
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
 use crate::service::Overdraft;
@@ -39,16 +39,16 @@ use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{ClientName, CloseReason, Recipient, aside};
+use strandline_limits::{ClientName, CloseReason, Recipient, offload};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep};
 
-/// Largest frame of a client that must log in and has not (CVE-2022-34917).
+/// Largest frame of a client before its required login (CVE-2022-34917).
 const MAX_LOGIN_FRAME: usize = 64 << 10;
 /// Time for such a client to begin a request, and again for all of it to arrive.
 const LOGIN_REQUEST: Duration = Duration::from_secs(10);
 /// Time for outstanding responses when the connection ends.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a long poll keeps memory that other requests wait for. It is the default of `fetch.max.wait.ms`. A
 /// consumer whose polls ended at once would repeat them without a pause.
 const SHORTEST_POLL: Duration = Duration::from_millis(500);
@@ -116,10 +116,14 @@ impl End {
 }
 
 /// Serves a client until it disconnects or violates the protocol.
-pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<Stranger>) {
+pub async fn serve(
+    front: Arc<KafkaFront>,
+    mut io: ServedIo,
+    unauthenticated: Option<UnauthenticatedConnection>,
+) {
     let remote = io.remote().clone();
     let subject = io.certificate_subject().cloned();
-    let login = Login::new(&front, host_of(&remote), subject.as_deref(), stranger);
+    let login = Login::new(&front, host_of(&remote), subject.as_deref(), unauthenticated);
     let idle = front.context().config.connections_max_idle;
     io.expect_first_bytes(1, idle);
     let closed = io.closed();
@@ -140,7 +144,7 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     };
     front.share_sessions.disconnect(number, &front.service.shares);
     if !matches!(end, End::Write(_) | End::Late(CloseReason::Unread)) {
-        let _ = tokio::time::timeout(LAST_ANSWERS, responses.finish()).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, responses.finish()).await;
     }
     if let End::Late(reason) = end {
         return closed.record(&remote, reason);
@@ -189,7 +193,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
-    frames.set_client(ClientName::of_address(login.rights().identity().host.clone()));
+    frames.set_client(ClientName::of_address(login.permissions().identity().host.clone()));
     let mut has_produced = false;
     let mut overdraft = Overdraft::default();
     let mut refusals = RefusedBatches::default();
@@ -208,15 +212,15 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         } else {
             arrive_unless_idle(&mut frames, responses, idle_check.as_mut(), idle).await?;
         }
-        // The frame's part of the budget is returned once the request has been started or answered.
+        // The frame's part of the budget is returned once the request has been started or has its response.
         let Some((frame, held)) = frames.take() else { continue };
         if login.is_raw() {
             let response = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
-            responses.push(Pending::Ready(response));
+            responses.push(PendingResponse::Ready(response));
             frames.set_limit(limit(&login));
             continue;
         }
-        let call = Call::parse(front, &connection, login.rights(), frame)?;
+        let call = Call::parse(front, &connection, login.permissions(), frame)?;
         login.admit(call.key())?;
         let client = call.name();
         if **frames.client() != client {
@@ -244,21 +248,22 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
             let starting = Box::pin(produce::start(call, &mut overdraft, &mut refusals, frames.closed()));
-            responses.during(pin!(aside::run_if(built.is_some(), starting))).await??
+            responses.during(pin!(offload::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {
                 Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call, memory_wanted(&held, built.as_ref()))),
                 key if login.handles(key) => Box::pin(login.handle(call)),
                 _ => Box::pin(dispatch::handle(call)),
             };
-            let handling = if built.is_some() { aside::run(handling).boxed() } else { handling };
+            let handling = if built.is_some() { offload::run(handling).boxed() } else { handling };
             let (response, throttled) =
                 responses.during(pin!(while_connected(&mut frames, handling))).await??;
-            (Pending::Ready(response), throttled)
+            (PendingResponse::Ready(response), throttled)
         };
         drop((held, built));
         frames.set_limit(limit(&login));
-        let is_large = matches!(&pending, Pending::Ready(response) if response.len() >= LARGE_RESPONSE_BYTES);
+        let is_large =
+            matches!(&pending, PendingResponse::Ready(response) if response.len() >= LARGE_RESPONSE_BYTES);
         responses.push(pending);
         if is_large {
             // The response keeps its memory while the other connections have their turns, so the budget bounds the
@@ -281,7 +286,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
 
 /// Returns a future that completes when a long poll must end, because other requests wait for the memory of its frame
 /// or of its decoded lists. It allocates nothing for a request that holds neither.
-fn memory_wanted<'a>(frame: &'a Held, lists: Option<&'a Held>) -> BoxFuture<'a, ()> {
+fn memory_wanted<'a>(frame: &'a BudgetPart, lists: Option<&'a BudgetPart>) -> BoxFuture<'a, ()> {
     if frame.is_empty() && lists.is_none() {
         return Box::pin(std::future::pending());
     }
@@ -305,7 +310,7 @@ async fn arrive_unless_idle<R: AsyncRead + Unpin, W: WritePinned>(
     idle: Duration,
 ) -> Result<(), End> {
     let since = Instant::now();
-    while !responses.during(pin!(arrive(frames, check.as_mut(), receiving::PATIENCE))).await?? {
+    while !responses.during(pin!(arrive(frames, check.as_mut(), receiving::RECEIVE_TIMEOUT))).await?? {
         let left = idle.saturating_sub(responses.idle_time(since));
         if left.is_zero() {
             return Err(End::Late(CloseReason::Idle));

@@ -4,28 +4,28 @@
 //! | Column | Meaning |
 //! |---|---|
 //! | `Name(Type)` | the `ApiKey` and the request's type in `kafka-protocol`, or our own of that name |
-//! | `versions` | the versions that are decoded and answered |
+//! | `versions` | the versions that are decoded and served |
 //! | `flexible` | the first version with a flexible header and body (KIP-482) |
-//! | `needs` | the rights that the handler may check, as in Kafka; `Caller::may` accepts no others |
-//! | `note` | optional, for the manual: when which of those rights is needed |
+//! | `needs` | the permissions that the handler may check, as in Kafka; `Caller::may` accepts no others |
+//! | `note` | optional, for the manual: when which of those permissions is needed |
 //! | `shape` | the fields, in the notation of `shape::fields!`, so that counts are checked before decoding |
 //! | `=>` | the call of the handler, which returns the response |
 //!
-//! Other requests are neither advertised nor answered.
+//! Other requests are neither advertised nor served.
 
-use super::answer::Answer;
 use super::api::{
     acls, admin, cluster, commits, config_changes, configs, consumer_group, groups, links, offsets, quorum,
     quotas, replicas, scram, share, transaction_admin, transactions,
 };
-use super::call::{Call, Decode, IntoAnswer, Refusal};
+use super::call::{Call, Decode, IntoResponse, Refusal};
+use super::encoded_response::EncodedResponse;
 use super::shape::{self, Field, Kind, Shape, ShapeError, Tag, fields};
 use super::versions;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::VersionRange;
-use strandline_limits::Tally;
+use strandline_limits::RequestCost;
 use strandline_metadata::{AclOperation, ResourceType};
 
 /// The types of requests. Ours replace those of `kafka-protocol` that lack a version.
@@ -38,20 +38,20 @@ mod messages {
 
 /// A supported request: one row of the table.
 #[derive(Debug)]
-pub struct Served {
+pub struct SupportedApi {
     pub key: ApiKey,
     pub name: &'static str,
     pub min: i16,
     pub max: i16,
     flexible: i16,
-    pub rights: &'static [(AclOperation, ResourceType)],
+    pub permissions: &'static [(AclOperation, ResourceType)],
     note: &'static str,
     pub shape: &'static Shape,
     /// Runs the decoder on a body of the given version and returns whether it succeeded. For fuzzing and tests.
     pub decodes: fn(&mut Bytes, i16) -> bool,
 }
 
-impl Served {
+impl SupportedApi {
     pub fn has(&self, version: i16) -> bool {
         (self.min..=self.max).contains(&version)
     }
@@ -61,7 +61,7 @@ impl Served {
     }
 
     /// Checks the counts in a body. Only a body that passes may be decoded.
-    pub fn check(&self, version: i16, body: &[u8]) -> Result<Tally, ShapeError> {
+    pub fn check(&self, version: i16, body: &[u8]) -> Result<RequestCost, ShapeError> {
         shape::check(self.shape, version, self.is_flexible(version), body)
     }
 
@@ -73,7 +73,7 @@ impl Served {
     }
 }
 
-/// Defines [`SERVED`] and [`answer`] from the rows.
+/// Defines [`SUPPORTED_APIS`] and [`respond`] from the rows.
 macro_rules! requests {
     (|$call:ident| $(
         $key:ident($request:ident), versions $min:literal..=$max:literal, flexible $flexible:expr,
@@ -81,13 +81,13 @@ macro_rules! requests {
         shape $shape:tt $(=> $handler:expr)?;
     )*) => {
         /// The supported requests, ordered by key.
-        pub static SERVED: &[Served] = &[$(Served {
+        pub static SUPPORTED_APIS: &[SupportedApi] = &[$(SupportedApi {
             key: ApiKey::$key,
             name: stringify!($key),
             min: $min,
             max: $max,
             flexible: $flexible,
-            rights: &[$((AclOperation::$operation, ResourceType::$resource)),*],
+            permissions: &[$((AclOperation::$operation, ResourceType::$resource)),*],
             note: concat!($($note)?),
             shape: &fields!($shape),
             decodes: |body, version| messages::$request::from_body(body, version).is_ok(),
@@ -95,9 +95,9 @@ macro_rules! requests {
 
         /// Calls the handler in the row of `key` and encodes its response. Each handler has its own future, so that a
         /// heartbeat does not allocate and move the state of the largest request.
-        pub fn answer($call: &Call, key: ApiKey) -> BoxFuture<'_, Result<Answer, Refusal>> {
+        pub fn respond($call: &Call, key: ApiKey) -> BoxFuture<'_, Result<EncodedResponse, Refusal>> {
             match key {
-                $($(ApiKey::$key => Box::pin(async move { $handler.into_answer($call) }),)?)*
+                $($(ApiKey::$key => Box::pin(async move { $handler.into_response($call) }),)?)*
                 key => Box::pin(async move { Err(Refusal::NotServed { key: key as i16, version: $call.version }) }),
             }
         }
@@ -166,14 +166,14 @@ requests! { |call|
         note "one of them; others are not listed",
         shape { [string](4+), [string](5+) }
         => groups::list(call, &call.decode()?).await;
-    // Answered by `sasl::Login`.
+    // Handled by `sasl::Login`.
     SaslHandshake(SaslHandshakeRequest), versions 0..=1, flexible NEVER, needs [],
         note "before and during authentication",
         shape { string };
     ApiVersions(ApiVersionsRequest), versions 0..=4, flexible 3, needs [],
         note "before and during authentication",
         shape { string(3+), string(3+) }
-        => versions::answer(call, &call.decode()?);
+        => versions::respond(call, &call.decode()?);
     CreateTopics(CreateTopicsRequest), versions 2..=7, flexible 5,
         needs [Create Cluster, Create Topic, DescribeConfigs Topic],
         note "one Create is enough; DescribeConfigs for the configuration in the response",
@@ -239,7 +239,7 @@ requests! { |call|
     DescribeLogDirs(DescribeLogDirsRequest), versions 1..=4, flexible 2, needs [Describe Cluster],
         shape { [{ string, [int32] }] }
         => replicas::describe_log_dirs(call, &call.decode()?);
-    // Answered by `sasl::Login`.
+    // Handled by `sasl::Login`.
     SaslAuthenticate(SaslAuthenticateRequest), versions 0..=2, flexible 2, needs [],
         note "before and during authentication",
         shape { bytes };
@@ -360,23 +360,25 @@ requests! { |call|
         => share::offsets::delete(call, &call.decode()?).await;
 }
 
-pub fn find(key: i16) -> Option<&'static Served> {
-    SERVED.iter().find(|served| served.key as i16 == key)
+pub fn find(key: i16) -> Option<&'static SupportedApi> {
+    SUPPORTED_APIS.iter().find(|supported| supported.key as i16 == key)
 }
 
-/// The table of versions and rights in `ops/docs/develop/kafka.md`. A test compares the page with it;
+/// The table of versions and permissions in `ops/docs/develop/kafka.md`. A test compares the page with it;
 /// `cargo xtask fix` rewrites it.
 pub fn kafka_tables() -> String {
     let mut table = String::from("| request | key | versions | permissions | |\n|---|---|---|---|---|\n");
-    for served in SERVED {
-        let needed: Vec<String> = served.rights.iter().map(|(what, on)| format!("{what:?} {on:?}")).collect();
+    for supported in SUPPORTED_APIS {
+        let needed: Vec<String> =
+            supported.permissions.iter().map(|(what, on)| format!("{what:?} {on:?}")).collect();
         let needed = if needed.is_empty() { "none".to_owned() } else { needed.join(", ") };
-        let VersionRange { min, max } = served.advertised();
+        let VersionRange { min, max } = supported.advertised();
         let range = if min == max { min.to_string() } else { format!("{min}–{max}") };
-        let note = if min < served.min { format!(" (served from {})", served.min) } else { String::new() };
-        let name = served.name;
-        let key = served.key as i16;
-        table += &format!("| {name} | {key} | {range}{note} | {needed} | {} |\n", served.note);
+        let note =
+            if min < supported.min { format!(" (served from {})", supported.min) } else { String::new() };
+        let name = supported.name;
+        let key = supported.key as i16;
+        table += &format!("| {name} | {key} | {range}{note} | {needed} | {} |\n", supported.note);
     }
     table
 }
@@ -387,15 +389,15 @@ mod tests {
 
     #[test]
     fn the_table_is_sorted_and_supported_by_the_decoders() {
-        assert!(SERVED.is_sorted_by_key(|served| served.key as i16));
-        for served in SERVED {
-            let known = served.key.valid_versions();
+        assert!(SUPPORTED_APIS.is_sorted_by_key(|supported| supported.key as i16));
+        for supported in SUPPORTED_APIS {
+            let known = supported.key.valid_versions();
             let by_hand = [ApiKey::ShareFetch, ApiKey::ShareAcknowledge, ApiKey::DescribeShareGroupOffsets];
-            let max = known.max + i16::from(by_hand.contains(&served.key));
-            assert!(known.min <= served.min && served.max <= max, "{} {known:?}", served.name);
-            for version in served.min..=served.max {
-                let flexible = served.key.request_header_version(version) == 2;
-                assert_eq!(served.is_flexible(version), flexible, "{} {version}", served.name);
+            let max = known.max + i16::from(by_hand.contains(&supported.key));
+            assert!(known.min <= supported.min && supported.max <= max, "{} {known:?}", supported.name);
+            for version in supported.min..=supported.max {
+                let flexible = supported.key.request_header_version(version) == 2;
+                assert_eq!(supported.is_flexible(version), flexible, "{} {version}", supported.name);
             }
         }
         assert_eq!(find(ApiKey::Produce as i16).unwrap().advertised().min, 0);
@@ -403,8 +405,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_requests_of_a_login_need_no_right() {
-        let free = SERVED.iter().filter(|served| served.rights.is_empty()).map(|served| served.name);
+    fn only_the_requests_of_a_login_need_no_permission() {
+        let free = SUPPORTED_APIS
+            .iter()
+            .filter(|supported| supported.permissions.is_empty())
+            .map(|supported| supported.name);
         assert_eq!(free.collect::<Vec<_>>(), ["SaslHandshake", "ApiVersions", "SaslAuthenticate"]);
     }
 

@@ -3,13 +3,13 @@
 //! `kafka-protocol` reserves memory for as many elements as an array declares before it reads the first one,
 //! so a request of a few bytes could allocate any amount of memory (CVE-2022-34917). [`check`] walks the
 //! bytes first, along the [`Shape`] of the request and version. It refuses counts that the remaining bytes
-//! cannot hold, and a request that exceeds the limits of a [`Tally`].
+//! cannot hold, and a request that exceeds the limits of a [`RequestCost`].
 //!
 //! Invariant: the decoder reads accepted bytes field by field along the same path, so it decodes no array
 //! that was not counted here. Tagged fields that the decoder knows are walked by their type, not skipped by
 //! their declared size. A test in `fuzzing.rs` compares the two for every request in every version.
 
-use strandline_limits::{Excess, Tally};
+use strandline_limits::{ExceededLimit, RequestCost};
 
 /// Longest string. Kafka has this limit also in flexible versions, whose lengths could say more.
 const TEXT_MAX: usize = i16::MAX as usize;
@@ -91,7 +91,7 @@ pub enum ShapeError {
     #[error("a count exceeds what the remaining bytes can hold")]
     Count,
     #[error("{0}")]
-    Excess(#[from] Excess),
+    Excess(#[from] ExceededLimit),
     #[error("a tagged field does not belong to this version")]
     Tag,
     #[error("a string is not UTF-8")]
@@ -99,30 +99,30 @@ pub enum ShapeError {
 }
 
 /// Checks one request body. Bytes after it are ignored.
-pub fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result<Tally, ShapeError> {
-    let mut walk = Walk { rest: body, version, flexible, tally: Tally::default() };
-    walk.fields(shape)?;
-    Ok(walk.tally)
+pub fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result<RequestCost, ShapeError> {
+    let mut reader = FieldReader { rest: body, version, flexible, cost: RequestCost::default() };
+    reader.fields(shape)?;
+    Ok(reader.cost)
 }
 
 /// Skips the tagged fields at the end of a flexible request header, and returns the rest.
 pub fn skip_tags(bytes: &[u8]) -> Result<&[u8], ShapeError> {
-    let mut walk = Walk::flexible(bytes);
-    walk.tags(&[])?;
-    Ok(walk.rest)
+    let mut reader = FieldReader::flexible(bytes);
+    reader.tags(&[])?;
+    Ok(reader.rest)
 }
 
 /// A reader of fields. Requests that are decoded by hand use it too; for them, null is the same as empty.
-pub(super) struct Walk<'a> {
+pub(super) struct FieldReader<'a> {
     pub rest: &'a [u8],
     version: i16,
     flexible: bool,
-    tally: Tally,
+    cost: RequestCost,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> FieldReader<'a> {
     pub fn flexible(bytes: &'a [u8]) -> Self {
-        Walk { rest: bytes, version: 0, flexible: true, tally: Tally::default() }
+        FieldReader { rest: bytes, version: 0, flexible: true, cost: RequestCost::default() }
     }
 
     pub fn fixed<const N: usize>(&mut self) -> Result<[u8; N], ShapeError> {
@@ -148,37 +148,37 @@ impl<'a> Walk<'a> {
 
     fn fields(&mut self, shape: &Shape) -> Result<(), ShapeError> {
         let version = self.version;
-        let outer = self.tally.enter();
+        let outer = self.cost.enter();
         for field in shape.fields.iter().filter(|field| (field.from..=field.to).contains(&version)) {
             self.value(&field.kind)?;
         }
         if self.flexible {
             self.tags(shape.tags)?;
         }
-        Ok(self.tally.leave(outer)?)
+        Ok(self.cost.leave(outer)?)
     }
 
     /// Skips a string, and returns its length.
     fn skip_text(&mut self) -> Result<usize, ShapeError> {
         match self.length(2)?.unwrap_or(0) {
             len @ ..=TEXT_MAX => self.take(len).map(<[u8]>::len),
-            _ => Err(Excess::Text { max: TEXT_MAX }.into()),
+            _ => Err(ExceededLimit::Text { max: TEXT_MAX }.into()),
         }
     }
 
     fn value(&mut self, kind: &Kind) -> Result<(), ShapeError> {
         match kind {
             Kind::Fixed(size) => self.take(*size).map(|_| ()),
-            Kind::Text => self.skip_text().and_then(|len| Ok(self.tally.name(len)?)),
+            Kind::Text => self.skip_text().and_then(|len| Ok(self.cost.name(len)?)),
             Kind::Bytes => self.bytes().map(|_| ()),
             Kind::Array(element) => {
                 let Some(count) = self.length(4)? else { return Ok(()) };
                 if count > self.rest.len() / self.least(element).max(1) {
                     return Err(ShapeError::Count);
                 }
-                self.tally.elements(count)?;
+                self.cost.elements(count)?;
                 (0..count).try_for_each(|_| match element {
-                    Kind::Text => self.skip_text().and_then(|len| Ok(self.tally.text(len)?)),
+                    Kind::Text => self.skip_text().and_then(|len| Ok(self.cost.text(len)?)),
                     _ => self.value(element),
                 })
             }
@@ -192,7 +192,7 @@ impl<'a> Walk<'a> {
 
     pub fn tags(&mut self, known: &[Tag]) -> Result<(), ShapeError> {
         let count = self.varint()? as usize;
-        self.tally.elements(count)?;
+        self.cost.elements(count)?;
         for _ in 0..count {
             let number = self.varint()?;
             let size = self.varint()? as usize;
@@ -280,7 +280,7 @@ mod tests {
         let count = strandline_limits::ELEMENTS_MAX as i32 + 1;
         let mut body = count.to_be_bytes().to_vec();
         body.resize(4 + count as usize * 2, 0);
-        assert_eq!(check(&OUTER, 0, false, &body), Err(Excess::Elements.into()));
+        assert_eq!(check(&OUTER, 0, false, &body), Err(ExceededLimit::Elements.into()));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! How long a listener waits for silent clients, and its record of those that it has closed.
 
-use super::{Acceptor, Handshake, ServedIo, Unserved, count};
+use super::{Acceptor, Handshake, ServedIo, UnservedConnections, count};
 use crate::net::notices::Notices;
 use crate::net::tls::Cause;
 use futures::future::BoxFuture;
@@ -15,14 +15,14 @@ const SILENCE_WHEN_CROWDED: Duration = Duration::from_secs(10);
 
 /// The connections that a listener has closed because their clients were silent or slow.
 #[derive(Debug)]
-pub struct Closed {
+pub struct ClosedConnections {
     pub(super) counts: CloseCounts,
     notices: Notices,
 }
 
-impl Closed {
+impl ClosedConnections {
     pub(super) fn new(listener: &'static str) -> Self {
-        Closed { counts: CloseCounts::default(), notices: Notices::of_ended(listener) }
+        ClosedConnections { counts: CloseCounts::default(), notices: Notices::of_ended(listener) }
     }
 
     /// Counts a connection, and logs it unless it was only idle.
@@ -44,7 +44,7 @@ impl Acceptor {
 
 impl Handshake {
     /// Expects `missing` bytes within a fixed time.
-    pub(super) fn within(missing: usize, time: Duration, unserved: Arc<Unserved>) -> Self {
+    pub(super) fn within(missing: usize, time: Duration, unserved: Arc<UnservedConnections>) -> Self {
         let sleep = tokio::time::sleep(time);
         let counts = unserved.clone();
         let late = async move {
@@ -59,7 +59,7 @@ impl Handshake {
 impl ServedIo {
     /// Waits up to `idle` for the first `bytes`, or a short time if connections run out.
     pub fn expect_first_bytes(&mut self, bytes: usize, idle: Duration) {
-        let silence = self.unserved.crowding.clone().silence(SILENCE_WHEN_CROWDED, idle);
+        let silence = self.unserved.pressure.clone().silence(SILENCE_WHEN_CROWDED, idle);
         let closed = self.closed();
         let remote = self.remote.clone();
         let late: BoxFuture<'static, io::Error> = Box::pin(async move {
@@ -76,7 +76,7 @@ impl ServedIo {
     }
 
     /// Returns the listener's record of closed connections.
-    pub fn closed(&self) -> Arc<Closed> {
+    pub fn closed(&self) -> Arc<ClosedConnections> {
         self.unserved.closed.clone()
     }
 

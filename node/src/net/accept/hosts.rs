@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::access::authorize::canonical_host;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
 
 /// The number of open connections of each host.
 #[derive(Debug)]
@@ -46,7 +46,11 @@ impl Hosts {
     pub(super) fn report_refusal(&self) {
         let largest = self.open.lock().iter().max_by_key(|(_, open)| **open).map(|(host, _)| host.clone());
         let owner = largest.map_or(Owner::Unknown, |host| Owner::Client(ClientName::of_address(host)));
-        self.bottlenecks.refused(Bottleneck { limit: Limit::Connections, owner, affected: Affected::Node });
+        self.bottlenecks.refused(Bottleneck {
+            limit: Limit::Connections,
+            owner,
+            affected: AffectedClients::Node,
+        });
     }
 }
 

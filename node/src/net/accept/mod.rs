@@ -10,21 +10,21 @@
 //! ([`Handshakes`]), so that silent hosts keep nobody out; a connection that has not sent the HTTP/2 preface after
 //! [`Limits::handshake`], or the time of [`Acceptor::with_idle`], is closed (HTTP/2's own pings notice later silence);
 //! a listener for clients keeps its last slots for hosts with few connections ([`hosts`]);
-//! whatever remote hosts do, few lines are logged about it.
+//! remote hosts can cause only a few log lines.
 
 mod closing;
 mod halves;
 mod hosts;
 
-use super::first_bytes::{Farewell, TLS_HANDSHAKE};
+use super::first_bytes::{MismatchResponse, TLS_HANDSHAKE};
 use super::introduction::Introducer;
 use super::notices::Notices;
-use super::tls::{Cause, Failed, Handshakes, ListenerTls, Ready};
+use super::tls::{Cause, EstablishedConnection, HandshakeFailure, Handshakes, ListenerTls};
 use super::wrong_port;
 use crate::config::TlsListener;
 use crate::env::{AcceptedSocket, Listener, Socket, WritePinned};
 use bytes::Bytes;
-use closing::Closed;
+use closing::ClosedConnections;
 use futures::future::BoxFuture;
 use hosts::{HostSlot, Hosts};
 use std::io;
@@ -33,9 +33,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use strandline_limits::{Bottlenecks, Crowding, Disconnect};
+use strandline_limits::{Bottlenecks, ConnectionPressure, Disconnect};
 use strandline_raft::io::BoxedIo;
-use strandline_storage::disk::Pinned;
+use strandline_storage::disk::PinnedBytes;
 use strandline_wire::introduction;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -90,7 +90,7 @@ pub struct Acceptor {
     /// `None` without TLS.
     handshakes: Option<Handshakes>,
     introducer: Option<Introducer>,
-    unserved: Arc<Unserved>,
+    unserved: Arc<UnservedConnections>,
     /// Counts when the last line was logged.
     reported: [u64; 3],
     /// Time before which no further line is logged.
@@ -102,12 +102,12 @@ pub struct Acceptor {
 /// Event for which an [`Acceptor`] waits.
 enum Event {
     Accepted(io::Result<AcceptedSocket>),
-    Handshake(Result<Ready, Failed>),
+    Handshake(Result<EstablishedConnection, HandshakeFailure>),
 }
 
 /// Connections closed without service since the process started.
 #[derive(Debug)]
-struct Unserved {
+struct UnservedConnections {
     notices: Notices,
     /// The TLS handshake failed, or the client used TLS where there is none.
     tls_failed: AtomicU64,
@@ -119,16 +119,16 @@ struct Unserved {
     failed: AtomicU64,
     /// Its address had too many connections.
     limited: AtomicU64,
-    closed: Arc<Closed>,
-    crowding: Crowding,
+    closed: Arc<ClosedConnections>,
+    pressure: ConnectionPressure,
 }
 
-impl Unserved {
-    fn new(listener: &'static str, crowding: Crowding) -> Self {
+impl UnservedConnections {
+    fn new(listener: &'static str, pressure: ConnectionPressure) -> Self {
         let [tls_failed, refused, too_slow, failed, limited] = [0; 5].map(AtomicU64::new);
         let notices = Notices::new(listener);
-        let closed = Arc::new(Closed::new(listener));
-        Unserved { notices, tls_failed, refused, too_slow, failed, limited, closed, crowding }
+        let closed = Arc::new(ClosedConnections::new(listener));
+        UnservedConnections { notices, tls_failed, refused, too_slow, failed, limited, closed, pressure }
     }
 
     /// Counts and logs a connection that did not agree on TLS.
@@ -158,7 +158,10 @@ impl Unserved {
 impl Acceptor {
     pub fn new(name: &'static str, listener: Box<dyn Listener>, limits: Limits) -> Self {
         let slots = Arc::new(Semaphore::new(limits.max_connections));
-        let unserved = Arc::new(Unserved::new(name, Crowding::new(slots.clone(), limits.max_connections)));
+        let unserved = Arc::new(UnservedConnections::new(
+            name,
+            ConnectionPressure::new(slots.clone(), limits.max_connections),
+        ));
         Acceptor {
             name,
             listener,
@@ -181,7 +184,7 @@ impl Acceptor {
         self
     }
 
-    /// Refuses clients of other protocols than this one, and names their mistake.
+    /// Refuses clients of other protocols than this one, and names the mismatch.
     pub fn with_protocol(mut self, protocol: TlsListener) -> Self {
         self.protocol = Some(protocol);
         self
@@ -193,7 +196,7 @@ impl Acceptor {
         self
     }
 
-    /// Answers the question which listener this is.
+    /// Lets clients ask which listener this is.
     pub fn with_introducer(mut self, introducer: Introducer) -> Self {
         self.introducer = Some(introducer);
         self
@@ -254,12 +257,12 @@ impl Acceptor {
                     tracing::debug!(listener = self.name, %error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_AGAIN).await;
                 }
-                Event::Handshake(Ok(Ready { io, remote, certificate_subject })) => {
+                Event::Handshake(Ok(EstablishedConnection { io, remote, certificate_subject })) => {
                     if let Some(served) = self.serve(Box::new(io), remote, certificate_subject) {
                         return served;
                     }
                 }
-                Event::Handshake(Err(Failed { remote, cause })) => {
+                Event::Handshake(Err(HandshakeFailure { remote, cause })) => {
                     if let Some(cause) = cause {
                         self.unserved.without_tls(&remote, &cause);
                     }
@@ -296,7 +299,7 @@ impl Acceptor {
         let slot = Slot { _permit: permit, _of_host: self.hosts.as_ref().map(|hosts| hosts.enter(&remote)) };
         let is_plain = self.handshakes.is_none();
         let io = self.unserved.screen(io, &remote, self.protocol);
-        self.unserved.crowding.slot_taken();
+        self.unserved.pressure.slot_taken();
         let handshake = Handshake::within(PREFACE_BYTES, self.limits.handshake, self.unserved.clone());
         let mut served = ServedIo {
             io,
@@ -350,7 +353,7 @@ pub struct Connections {
     /// Maximum open connections.
     pub max: usize,
     slots: Arc<Semaphore>,
-    unserved: Arc<Unserved>,
+    unserved: Arc<UnservedConnections>,
 }
 
 impl Connections {
@@ -371,7 +374,7 @@ impl Connections {
 
     /// Connections closed without service, by reason.
     pub fn unserved(&self) -> [(&'static str, u64); 5] {
-        let Unserved { refused, too_slow, failed, tls_failed, limited, .. } = &*self.unserved;
+        let UnservedConnections { refused, too_slow, failed, tls_failed, limited, .. } = &*self.unserved;
         [
             ("refused", refused),
             ("too_slow", too_slow),
@@ -397,7 +400,7 @@ pub struct Remote {
     pub certificate_subject: Option<Arc<str>>,
 }
 
-/// The place of a connection in its listener, until this is dropped.
+/// A connection's slot in its listener, until this is dropped.
 struct Slot {
     _permit: OwnedSemaphorePermit,
     _of_host: Option<HostSlot>,
@@ -414,12 +417,12 @@ pub struct ServedIo {
     /// `None` once the preface has arrived.
     handshake: Option<Handshake>,
     /// On a listener without TLS, until the first byte has arrived.
-    refuses_tls: Option<Arc<Unserved>>,
+    refuses_tls: Option<Arc<UnservedConnections>>,
     /// Likewise, on a listener for clients.
     introducer: Option<Introducer>,
     /// `None` when the connection has been refused, or is within the process.
     slot: Option<Slot>,
-    unserved: Arc<Unserved>,
+    unserved: Arc<UnservedConnections>,
     disconnect: Disconnect,
     /// Whether the close that `disconnect` has ordered is recorded.
     is_disconnected: bool,
@@ -438,7 +441,10 @@ impl ServedIo {
             refuses_tls: None,
             introducer: None,
             slot: None,
-            unserved: Arc::new(Unserved::new("gateway", Crowding::new(Arc::new(Semaphore::new(1)), 1))),
+            unserved: Arc::new(UnservedConnections::new(
+                "gateway",
+                ConnectionPressure::new(Arc::new(Semaphore::new(1)), 1),
+            )),
             disconnect: Disconnect::default(),
             is_disconnected: false,
         }
@@ -464,14 +470,14 @@ impl ServedIo {
     }
 
     /// Tells a client with TLS that this listener has none, and ends the connection.
-    fn refuse_tls(&mut self, unserved: &Unserved) -> io::Error {
+    fn refuse_tls(&mut self, unserved: &UnservedConnections) -> io::Error {
         let text = "the client uses TLS, but this listener does not (tls.listeners)";
         unserved.without_tls(&self.remote, &Cause::new("tls", text));
-        self.hand_over(|io| Farewell::NoTls.send(io));
+        self.hand_over(|io| MismatchResponse::NoTls.send(io));
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
-    /// Lets a task have the last word on the connection. The reader sees its end.
+    /// Hands the connection to a task that sends a last response. The reader sees the end of the connection.
     fn hand_over<F: Future<Output = ()> + Send + 'static>(&mut self, last_word: impl FnOnce(BoxedIo) -> F) {
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
         let talking = last_word(io);
@@ -546,7 +552,7 @@ impl AsyncRead for ServedIo {
             let question = buf.filled()[before..].to_vec();
             buf.set_filled(before);
             self.handshake = None;
-            self.hand_over(|io| async move { introducer.answer(io, question).await });
+            self.hand_over(|io| async move { introducer.respond_to_question(io, question).await });
             return Poll::Ready(Ok(()));
         }
         if self.refuses_tls.is_some()
@@ -602,7 +608,7 @@ impl WritePinned for ServedIo {
         &mut self,
         cx: &mut Context<'_>,
         head: &[u8],
-        pinned: &mut Pinned,
+        pinned: &mut PinnedBytes,
     ) -> Poll<io::Result<usize>> {
         let polled = self.io.poll_write_pinned(cx, head, pinned);
         self.unless_disconnected(cx, polled)

@@ -2,7 +2,7 @@
 
 use super::{BatchCheck, ProduceScope, Verdict};
 use crate::env::pool::{Pool, Threads};
-use strandline_limits::{Affected, Bottleneck, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, Limit, Owner};
 use strandline_metadata::configs::INTAKE_SINCE;
 use strandline_storage::{AppendError, CheckedBatches};
 
@@ -44,7 +44,7 @@ impl BatchCheck<'_> {
         let describe = |largest: Option<Owner>| Bottleneck {
             limit: Limit::Compression,
             owner: largest.unwrap_or(Owner::Unknown),
-            affected: Affected::Topic(self.partition.topic.clone()),
+            affected: AffectedClients::Topic(self.partition.topic.clone()),
         };
         let recode = move || batches.recoded(&rules, max_bytes);
         let recoded = pool.run_recorded(&writer, &context.bottlenecks, describe, recode).await;

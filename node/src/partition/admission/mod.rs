@@ -5,21 +5,21 @@
 //!   the request's budget ──► records and schema ids ──► limits and codec of the topic ──► Verdict
 //! ```
 //!
-//! No check answers the producer. The leader uses the [`Verdict`] only after its own checks, and the log refuses single
-//! records only after it has checked the producer's sequence: a retry gets the response of its first copy.
+//! No check responds to the producer. The leader uses the [`Verdict`] only after its own checks, and the log refuses
+//! single records only after it has checked the producer's sequence: a retry gets the response of its first copy.
 
 mod budget;
 mod intake;
 mod schema_ids;
 
 use super::{Acks, Enlistment, Partition};
-use crate::context::journal_room::Room;
+use crate::context::journal_room::RoomReservation;
 use crate::error::ServeError;
-use budget::{DecompressionBudget, Effort};
+use budget::{DecompressionBudget, DecompressionLimit};
 use bytes::Bytes;
 use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
-use strandline_limits::{ClientName, aside};
+use strandline_limits::{ClientName, offload};
 use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::{TopicSettings, checks_schema_ids};
 use strandline_record::{BatchHeader, Compression, LeaderEpoch, ProducerStamp, RecordPart, SchemaIdJudge};
@@ -28,7 +28,7 @@ use strandline_storage::{AppendError, CheckedBatches};
 
 /// A batch as its producer has sent it.
 #[derive(Clone, Copy)]
-pub(super) struct Offer<'a> {
+pub(super) struct IncomingBatch<'a> {
     /// The bytes of its header, as far as it has them.
     pub head: &'a [u8],
     pub batch_bytes: usize,
@@ -83,7 +83,7 @@ pub struct ProduceScope {
     /// Whether the log may keep the whole buffer of a batch.
     pub gives_up_buffer: bool,
     /// The request's room in the journal. It is given up before a wait for another node.
-    pub room: Option<Room>,
+    pub room: Option<RoomReservation>,
     is_dead_letter: bool,
     was_accepted: bool,
     catch_up: CatchUp,
@@ -141,27 +141,27 @@ impl Admission {
 pub(super) struct BatchCheck<'a> {
     partition: &'a Partition,
     batch: &'a Bytes,
-    offer: Offer<'a>,
+    incoming: IncomingBatch<'a>,
     is_compressed: bool,
 }
 
 impl<'a> BatchCheck<'a> {
-    pub fn new(partition: &'a Partition, batch: &'a Bytes, offer: Offer<'a>) -> Self {
+    pub fn new(partition: &'a Partition, batch: &'a Bytes, incoming: IncomingBatch<'a>) -> Self {
         let header = BatchHeader::parse(batch);
         let is_compressed = header.is_ok_and(|header| header.compression() != Compression::None);
-        BatchCheck { partition, batch, offer, is_compressed }
+        BatchCheck { partition, batch, incoming, is_compressed }
     }
 
     /// Runs all checks. Waits only for a schema id that this node does not know, and for compression.
     pub async fn run(&self, scope: &mut ProduceScope) -> Verdict {
         if self.is_compressed
-            && let Err(retry) = scope.budget.check(self.offer.acks, self.partition.context.now_ms())
+            && let Err(retry) = scope.budget.check(self.incoming.acks, self.partition.context.now_ms())
         {
             return Verdict::Postponed(retry);
         }
-        let mut verdict = self.attempt(Effort::Quick, scope).await;
+        let mut verdict = self.attempt(DecompressionLimit::Quick, scope).await;
         if matches!(verdict, Verdict::Refused(AppendError::Unchecked)) {
-            verdict = self.attempt(Effort::Full, scope).await;
+            verdict = self.attempt(DecompressionLimit::Full, scope).await;
         }
         let Some(batches) = verdict.batches() else { return verdict };
         if !scope.was_accepted {
@@ -175,20 +175,20 @@ impl<'a> BatchCheck<'a> {
     }
 
     /// Checks the records, off the runtime's workers if the batch or its request decompresses to much.
-    async fn attempt(&self, effort: Effort, scope: &mut ProduceScope) -> Verdict {
-        if self.is_compressed && scope.budget.is_costly(effort) {
-            aside::begin().await;
+    async fn attempt(&self, decompression_limit: DecompressionLimit, scope: &mut ProduceScope) -> Verdict {
+        if self.is_compressed && scope.budget.is_costly(decompression_limit) {
+            offload::begin().await;
             scope.budget.begin_costly_work(self.partition.context.now_ms());
         }
         let mut verdict = if self.partition.admission.checks_schema_ids(scope) {
-            self.check_with_schema_ids(effort, scope).await
+            self.check_with_schema_ids(decompression_limit, scope).await
         } else {
-            Verdict::of(self.check_records(None, effort))
+            Verdict::of(self.check_records(None, decompression_limit))
         };
         if self.is_compressed {
             match verdict.batches() {
                 Some(batches) => scope.budget.spend(batches.records_bytes()),
-                None => scope.budget.spend_all_of(effort),
+                None => scope.budget.spend_all_of(decompression_limit),
             }
         }
         verdict
@@ -197,15 +197,15 @@ impl<'a> BatchCheck<'a> {
     fn check_records(
         &self,
         judge: Option<&mut dyn SchemaIdJudge>,
-        effort: Effort,
+        decompression_limit: DecompressionLimit,
     ) -> Result<CheckedBatches, AppendError> {
         let batch = self.batch;
-        // Two batches could need two answers: the first a duplicate, the second missing.
+        // Two batches could need two responses: the first a duplicate, the second missing.
         if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
             let why = "a produce request may carry only one batch per partition";
             return Err(AppendError::Invalid(why.to_owned()));
         }
-        self.partition.log.check_batches_with(batch, judge, effort.limit_bytes())
+        self.partition.log.check_batches_with(batch, judge, decompression_limit.limit_bytes())
     }
 }
 

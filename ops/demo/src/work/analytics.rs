@@ -17,10 +17,10 @@ const MOST_CENTS: u64 = 10_000_000;
 /// Statistics, and the state of the current replay.
 #[derive(Debug, Default)]
 pub(in super::super) struct Analytics {
-    merchants: BTreeMap<String, Spread>,
+    merchants: BTreeMap<String, MerchantStats>,
     /// Totals of each partition. Each record counts once.
-    read: BTreeMap<i32, Tally>,
-    mark: BTreeMap<i32, Tally>,
+    read: BTreeMap<i32, Totals>,
+    mark: BTreeMap<i32, Totals>,
     /// Partitions being replayed, until they reach the position at which the replay began.
     replaying: BTreeMap<i32, Replay>,
     replays: u64,
@@ -29,7 +29,7 @@ pub(in super::super) struct Analytics {
 }
 
 #[derive(Debug)]
-struct Spread {
+struct MerchantStats {
     count: u64,
     cents: u64,
     amounts: Histogram<u32>,
@@ -37,7 +37,7 @@ struct Spread {
 
 /// Totals of the records before offset `next`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Tally {
+struct Totals {
     next: i64,
     count: u64,
     cents: u64,
@@ -46,8 +46,8 @@ struct Tally {
 #[derive(Clone, Copy, Debug)]
 struct Replay {
     /// Totals when the replay began. The replay must arrive at the same ones.
-    expected: Tally,
-    found: Tally,
+    expected: Totals,
+    found: Totals,
 }
 
 impl Analytics {
@@ -59,18 +59,18 @@ impl Analytics {
         if !self.merchants.contains_key(name) {
             let amounts = Histogram::new_with_bounds(1, MOST_CENTS, 2).expect("the bounds are constant");
             let name = name.chars().take(MAX_NAME).collect();
-            self.merchants.insert(name, Spread { count: 0, cents: 0, amounts });
+            self.merchants.insert(name, MerchantStats { count: 0, cents: 0, amounts });
         }
-        if let Some(spread) = self.merchants.get_mut(name) {
-            spread.count += 1;
-            spread.cents += payment.amount_cents;
-            spread.amounts.saturating_record(payment.amount_cents.clamp(1, MOST_CENTS));
+        if let Some(stats) = self.merchants.get_mut(name) {
+            stats.count += 1;
+            stats.cents += payment.amount_cents;
+            stats.amounts.saturating_record(payment.amount_cents.clamp(1, MOST_CENTS));
         }
     }
 
     fn record(&mut self, partition: i32, offset: i64, cents: u64) {
         let read = self.read.entry(partition).or_default();
-        *read = Tally { next: offset + 1, count: read.count + 1, cents: read.cents + cents };
+        *read = Totals { next: offset + 1, count: read.count + 1, cents: read.cents + cents };
     }
 
     /// Processes a payment that is read again.
@@ -130,12 +130,12 @@ impl Analytics {
     }
 
     pub(in super::super) fn figures(&self) -> Work {
-        let merchant = |(name, spread): (&String, &Spread)| Merchant {
+        let merchant = |(name, stats): (&String, &MerchantStats)| Merchant {
             name: name.clone(),
-            count: spread.count,
-            cents: spread.cents,
-            p50_cents: spread.amounts.value_at_quantile(0.5),
-            p99_cents: spread.amounts.value_at_quantile(0.99),
+            count: stats.count,
+            cents: stats.cents,
+            p50_cents: stats.amounts.value_at_quantile(0.5),
+            p99_cents: stats.amounts.value_at_quantile(0.99),
         };
         let mut merchants: Vec<Merchant> = self.merchants.iter().map(merchant).collect();
         merchants.sort_by(|a, b| b.cents.cmp(&a.cents).then_with(|| a.name.cmp(&b.name)));

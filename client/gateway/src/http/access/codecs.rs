@@ -1,9 +1,9 @@
 //! Caches of schemas for decoding and encoding records, one for each caller.
 //!
-//! A cache holds only what the cluster has shown to its caller, and is dropped after [`REMEMBER`] like every other
-//! answer. So a caller who loses a right loses the schemas too.
+//! A cache holds only what the cluster has shown to its caller, and is dropped after [`VERDICT_TTL`] like a cached
+//! verdict. So a caller who loses a permission loses the schemas too.
 
-use super::{Fingerprint, REMEMBER, current, fingerprint};
+use super::{Fingerprint, VERDICT_TTL, current, fingerprint};
 use crate::app::App;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Caches that are kept. Further callers get one for each request.
 const MAX_CODECS: usize = 256;
 
-/// Codecs by caller, each with the end of its time.
+/// Codecs by caller, each with its expiry time.
 #[derive(Default)]
 pub(super) struct Codecs(Mutex<BTreeMap<Option<Fingerprint>, (Instant, Codec)>>);
 
@@ -27,7 +27,12 @@ impl std::fmt::Debug for Codecs {
 pub(crate) fn codec(app: &App) -> Codec {
     let Ok(caller) = current() else { return Codec::new(super::schemas(app)) };
     let caller = caller.map(|caller| {
-        fingerprint([&*caller.authorization, &caller.host, &caller.request, &format!("{:?}", caller.demands)])
+        fingerprint([
+            &*caller.authorization,
+            &caller.host,
+            &caller.request,
+            &format!("{:?}", caller.requirements),
+        ])
     });
     let now = Instant::now();
     let mut codecs = app.access.codecs.0.lock();
@@ -37,7 +42,7 @@ pub(crate) fn codec(app: &App) -> Codec {
     }
     let codec = Codec::new(super::schemas(app));
     if codecs.len() < MAX_CODECS {
-        codecs.insert(caller, (now + REMEMBER, codec.clone()));
+        codecs.insert(caller, (now + VERDICT_TTL, codec.clone()));
     }
     codec
 }

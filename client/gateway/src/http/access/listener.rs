@@ -1,7 +1,7 @@
 //! The listener through which a request came. A gateway inside a node may have several, which differ in TLS, in
 //! logins, and in the addresses of nodes that their callers can use.
 
-use super::demands::Demands;
+use super::requirements::AuthRequirements;
 use bytes::Bytes;
 use serde_json::Value;
 use std::fmt::Debug;
@@ -24,42 +24,42 @@ pub trait HttpListener: Debug + Send + Sync {
 
 /// The origin of a connection. [`serve`](crate::serve) takes it as the address of an accepted connection.
 #[derive(Clone, Debug)]
-pub struct Accepted {
+pub struct ConnectionOrigin {
     pub(crate) peer: SocketAddr,
-    pub(crate) via: Via,
+    pub(crate) request_listener: RequestListener,
 }
 
-impl Accepted {
+impl ConnectionOrigin {
     /// Describes a connection from `peer` to `listener`.
     pub fn new(peer: SocketAddr, listener: Arc<dyn HttpListener>) -> Self {
-        Accepted { peer, via: Via(Some(listener)) }
+        ConnectionOrigin { peer, request_listener: RequestListener(Some(listener)) }
     }
 }
 
-impl From<SocketAddr> for Accepted {
+impl From<SocketAddr> for ConnectionOrigin {
     fn from(peer: SocketAddr) -> Self {
-        Accepted { peer, via: Via(None) }
+        ConnectionOrigin { peer, request_listener: RequestListener(None) }
     }
 }
 
 /// The listener of a request, if its gateway tells them apart.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Via(Option<Arc<dyn HttpListener>>);
+pub(crate) struct RequestListener(Option<Arc<dyn HttpListener>>);
 
 tokio::task_local! {
-    pub(super) static VIA: Via;
+    pub(super) static REQUEST_LISTENER: RequestListener;
 }
 
-impl Via {
+impl RequestListener {
     /// Returns the listener of the request in whose task this is called.
-    pub(crate) fn current() -> Via {
-        VIA.try_with(Clone::clone).unwrap_or_default()
+    pub(crate) fn current() -> RequestListener {
+        REQUEST_LISTENER.try_with(Clone::clone).unwrap_or_default()
     }
 
-    /// Returns what this listener demands in a cluster with these demands.
-    pub(super) fn demands(&self, cluster: Demands) -> Demands {
+    /// Returns the requirements of this listener, given those of the cluster.
+    pub(super) fn requirements(&self, cluster: AuthRequirements) -> AuthRequirements {
         let login = self.0.as_ref().and_then(|listener| listener.login_required());
-        Demands { login: login.unwrap_or(cluster.login), ..cluster }
+        AuthRequirements { login: login.unwrap_or(cluster.login), ..cluster }
     }
 
     pub(super) fn is_https(&self) -> Option<bool> {
@@ -100,7 +100,7 @@ impl Via {
 
 /// Returns a node with the addresses that the caller can use. It must be called in the task of the request.
 pub fn as_seen_by_caller(broker: &Broker) -> Broker {
-    match Via::current().addresses(broker.id) {
+    match RequestListener::current().addresses(broker.id) {
         Some([grpc, kafka, http]) => Broker { grpc, kafka, http, ..broker.clone() },
         None => broker.clone(),
     }

@@ -3,7 +3,7 @@
 //! The cookie is a random number, which scripts cannot read and other sites cannot use. A second one tells
 //! the page the user's name. Browsers send cookies to every port of a host, so their names have the port:
 //! several gateways of one machine have a session each. Sessions are in memory: after a restart of the
-//! gateway, and after [`LASTS`], people log in again.
+//! gateway, and after [`SESSION_LIFETIME`], people log in again.
 
 use super::{Caller, Fingerprint, fingerprint, origin, rules};
 use crate::app::AppState;
@@ -32,10 +32,10 @@ use tokio::time::Instant;
 const SESSION: &str = "strandline_session";
 const USER: &str = "strandline_user";
 /// Longest time between two logins.
-const LASTS: Duration = Duration::from_secs(12 * 3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const MAX_SESSIONS: usize = 10_000;
 const MAX_FORM_BYTES: usize = 24 << 10;
-const NO_ANSWER: &str = "The cluster does not respond. Try again.";
+const NO_RESPONSE: &str = "The cluster does not respond. Try again.";
 const NOT_ALLOWED: &str = "This gateway is not allowed to check credentials, whatever you enter. Its \
                            log tells an administrator why.";
 
@@ -71,7 +71,7 @@ impl Sessions {
             let oldest = sessions.iter().min_by_key(|(_, (end, _))| *end).map(|(key, _)| *key);
             oldest.map(|key| sessions.remove(&key));
         }
-        sessions.insert(fingerprint([&cookie]), (now + LASTS, authorization));
+        sessions.insert(fingerprint([&cookie]), (now + SESSION_LIFETIME, authorization));
         Some(cookie)
     }
 
@@ -83,7 +83,7 @@ impl Sessions {
 }
 
 /// The name of a cookie at the port that the browser has called.
-fn name_here(name: &str, headers: &HeaderMap) -> String {
+fn cookie_name(name: &str, headers: &HeaderMap) -> String {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     match host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()) {
         Some(port) => format!("{name}_{port}"),
@@ -92,7 +92,7 @@ fn name_here(name: &str, headers: &HeaderMap) -> String {
 }
 
 fn cookie(headers: &HeaderMap) -> Option<String> {
-    let session = name_here(SESSION, headers);
+    let session = cookie_name(SESSION, headers);
     let lines = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(name, _)| *name == session).map(|(_, value)| value.to_owned())
@@ -130,8 +130,8 @@ async fn log_in(
     if user.contains(':') {
         return page(StatusCode::BAD_REQUEST, Some("A user name has no colon."));
     }
-    let Some(demands) = app.access.demands.get().await else {
-        return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_ANSWER));
+    let Some(requirements) = app.access.requirements.get().await else {
+        return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE));
     };
     let authorization: Arc<str> = match &*user {
         "" => format!("Bearer {}", password.trim()).into(),
@@ -144,7 +144,7 @@ async fn log_in(
         request: "POST /login".into(),
         on_topics: None,
         nodes_decide: false,
-        demands: super::Via::current().demands(demands),
+        requirements: super::RequestListener::current().requirements(requirements),
         app: app.clone(),
     };
     let principal = match caller.login().await {
@@ -157,7 +157,7 @@ async fn log_in(
         Err(problem) if problem.is_of_gateway() => {
             return page(StatusCode::SERVICE_UNAVAILABLE, Some(NOT_ALLOWED));
         }
-        Err(_) => return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_ANSWER)),
+        Err(_) => return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE)),
     };
     let user = principal.strip_prefix("User:").unwrap_or(&principal);
     app.access.sessions.end(&headers);
@@ -170,7 +170,7 @@ async fn log_in(
 }
 
 fn is_https(app: &AppState) -> bool {
-    super::Via::current().is_https().unwrap_or(app.access.config.https)
+    super::RequestListener::current().is_https().unwrap_or(app.access.config.https)
 }
 
 async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
@@ -185,9 +185,9 @@ async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
 fn to(path: &'static str, asked: &HeaderMap, session: Option<(&str, &str)>, https: bool) -> Response {
     let secure = if https { "; Secure" } else { "" };
     let (session, user) = session.unwrap_or_default();
-    let seconds = if session.is_empty() { 0 } else { LASTS.as_secs() };
+    let seconds = if session.is_empty() { 0 } else { SESSION_LIFETIME.as_secs() };
     let cookie = |name, value: &str, hidden| {
-        let name = name_here(name, asked);
+        let name = cookie_name(name, asked);
         format!("{name}={value}; Max-Age={seconds}; Path=/; SameSite=Strict{hidden}{secure}")
     };
     let cookies = [cookie(SESSION, session, "; HttpOnly"), cookie(USER, &encoded(user), "")];
@@ -219,7 +219,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The dashboard's sign.
+/// The dashboard's logo.
 const WAVES: &str = "M3 10c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0M3 17c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0M3 24c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0";
 
 /// The form, with the problem of the previous attempt.

@@ -12,21 +12,21 @@
 //! - The producers and the cache of topics serve all callers, so [`topic`] asks about each topic that is looked up.
 //! - A task without a caller has no permissions.
 //!
-//! Answers are remembered for [`REMEMBER`]. In a cluster without logins and access rules (`demands`) nothing is asked
-//! about a caller.
+//! Verdicts are cached for [`VERDICT_TTL`]. In a cluster without logins and access rules (`requirements`) callers are
+//! not checked.
 
 mod codecs;
-mod demands;
 mod listener;
 mod login;
 mod older_nodes;
 mod origin;
 mod requester;
+mod requirements;
 mod rules;
 
 pub(crate) use codecs::codec;
-pub(crate) use listener::Via;
-pub use listener::{Accepted, HttpListener, as_seen_by_caller};
+pub(crate) use listener::RequestListener;
+pub use listener::{ConnectionOrigin, HttpListener, as_seen_by_caller};
 pub(crate) use login::routes;
 pub(crate) use older_nodes::{may, may_create, visible};
 pub use requester::Requester;
@@ -44,9 +44,9 @@ use axum::http::header::{AUTHORIZATION, USER_AGENT, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use demands::Demands;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use requirements::AuthRequirements;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -57,20 +57,20 @@ use strandline_client::{AccessAnswer, AccessQuestion, AclOperation, AclResource,
 use strandline_operations::preview::CallerChecks;
 use tokio::time::Instant;
 
-/// Time for which a response of the cluster holds. A user that was removed is served that much longer.
-const REMEMBER: Duration = Duration::from_secs(1);
+/// Time for which a verdict is cached. A user that was removed is served that much longer.
+const VERDICT_TTL: Duration = Duration::from_secs(1);
 /// Interval between checks of a caller whose request does not end.
-const RECHECK: Duration = Duration::from_secs(30);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The name in a question about at least one topic.
 const ANY_TOPIC: &str = "";
-/// Answers remembered at most.
-const MAX_ANSWERS: usize = 20_000;
+/// Maximum number of cached verdicts.
+const MAX_VERDICTS: usize = 20_000;
 /// Questions in one request to the cluster. Nodes accept no more.
 const MAX_QUESTIONS: usize = 10_000;
 /// Minimum time between two log lines about the same refusal of the gateway's own login.
-const REPORT_AGAIN: Duration = Duration::from_secs(600);
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The settings of a gateway's own node. Callers need at least this; the gateway asks all nodes what they demand.
+/// The settings of a gateway's own node. Callers need at least this; the gateway asks all nodes for their requirements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AccessConfig {
     /// Callers must log in (`client.authentication=required`).
@@ -83,7 +83,7 @@ pub struct AccessConfig {
 
 pub(crate) type Fingerprint = [u8; 32];
 
-/// The cluster's response about a caller.
+/// The cluster's decision about a caller's login or permission.
 #[derive(Clone, Debug)]
 struct Verdict {
     principal: Arc<str>,
@@ -93,8 +93,8 @@ struct Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     config: AccessConfig,
-    demands: demands::Known,
-    responses: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
+    requirements: requirements::KnownRequirements,
+    verdicts: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
     codecs: codecs::Codecs,
     /// The last refusal of the gateway's own login, and when it was logged.
@@ -112,8 +112,8 @@ struct Caller {
     principal: Arc<str>,
     /// Operation that the route carries out on each topic that it touches.
     on_topics: Option<AclOperation>,
-    /// Those of the cluster when the request began.
-    demands: Demands,
+    /// The cluster's requirements when the request began.
+    requirements: AuthRequirements,
     /// Whether every node applies the caller's permissions to the calls that name it.
     nodes_decide: bool,
 }
@@ -129,38 +129,45 @@ impl Access {
         Access { config, ..Access::default() }
     }
 
-    /// Keeps the cluster's demands current.
+    /// Keeps the cluster's requirements current.
     pub(crate) async fn follow(&self, client: &Client) -> ! {
-        let own = Demands { login: self.config.login_required, rights: self.config.rules_apply };
-        self.demands.follow(client, own, |why| self.report(why)).await
+        let own = AuthRequirements { login: self.config.login_required, acls: self.config.rules_apply };
+        self.requirements.follow(client, own, |why| self.report(why)).await
     }
 
-    /// A cluster in which everybody may do everything, without asking one.
+    /// Assumes a cluster in which everybody may do everything.
     #[cfg(test)]
     pub(crate) fn assume_open(&self) {
-        self.demands.set(Demands::default());
+        self.requirements.set(AuthRequirements::default());
     }
 
-    /// Logs that the cluster refuses the gateway itself. Its callers cannot mend that.
+    /// Logs that the cluster refuses the gateway itself. Its callers cannot fix that.
     fn report(&self, why: &str) {
         let now = Instant::now();
         let mut reported = self.reported.lock();
-        if reported.as_ref().is_none_or(|(before, at)| before != why || now >= *at + REPORT_AGAIN) {
+        if reported.as_ref().is_none_or(|(before, at)| before != why || now >= *at + REPORT_INTERVAL) {
             tracing::warn!("the cluster refuses this gateway, so it refuses its callers: {why}");
             *reported = Some((why.to_owned(), now));
         }
     }
 }
 
-/// Checks login and rights before a handler runs.
+/// Checks login and permissions before a handler runs.
 pub(super) async fn checked(app: AppState, request: Request, next: Next) -> Response {
-    let via = request.extensions().get::<Via>().cloned().unwrap_or_default();
-    listener::VIA.scope(via.clone(), check_request(app, via, request, next)).await
+    let request_listener = request.extensions().get::<RequestListener>().cloned().unwrap_or_default();
+    listener::REQUEST_LISTENER
+        .scope(request_listener.clone(), check_request(app, request_listener, request, next))
+        .await
 }
 
-async fn check_request(app: AppState, via: Via, mut request: Request, next: Next) -> Response {
-    let adds_nothing = !via.demands(Demands::default()).login;
-    if adds_nothing && app.access.demands.is_open() {
+async fn check_request(
+    app: AppState,
+    request_listener: RequestListener,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let adds_nothing = !request_listener.requirements(AuthRequirements::default()).login;
+    if adds_nothing && app.access.requirements.is_open() {
         return unchecked(&app, request, next).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
@@ -169,21 +176,21 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
     if rule == Rule::Open {
         return next.run(request).await;
     }
-    let demands = match app.access.demands.get().await {
-        Some(demands) if adds_nothing && demands == Demands::default() => {
+    let requirements = match app.access.requirements.get().await {
+        Some(requirements) if adds_nothing && requirements == AuthRequirements::default() => {
             return unchecked(&app, request, next).await;
         }
-        Some(demands) => via.demands(demands),
-        // The page itself has no data, and shows that the cluster does not answer.
+        Some(requirements) => request_listener.requirements(requirements),
+        // The page itself has no data, and shows that the cluster does not respond.
         None if rule == Rule::Page => return next.run(request).await,
-        None => return refused(unknown_demands(), request.uri().path(), request.headers()),
+        None => return refused(unknown_requirements(), request.uri().path(), request.headers()),
     };
     if app.access.sessions.find(request.headers()).is_some()
         && let Err(problem) = origin::check(request.method(), request.headers())
     {
         return refused(problem, request.uri().path(), request.headers());
     }
-    if !demands.login
+    if !requirements.login
         && let Err(problem) = check_origin_without_login(&app, &request)
     {
         return refused(problem, request.uri().path(), request.headers());
@@ -196,8 +203,8 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
         host: host.into(),
         principal: "".into(),
         on_topics: rule.on_topics(),
-        demands,
-        nodes_decide: app.access.demands.nodes_decide(),
+        requirements,
+        nodes_decide: app.access.requirements.nodes_decide(),
         app: app.clone(),
     };
     let response = match rule {
@@ -240,7 +247,7 @@ fn not_logged_in(why: String) -> Problem {
         .hint("send the header Authorization: Basic … or Bearer …")
 }
 
-fn unknown_demands() -> Problem {
+fn unknown_requirements() -> Problem {
     let detail = "the cluster has not told this gateway yet whether callers must authenticate";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-unreachable", detail)
         .hint("a node of the cluster must be running and reachable; try again in a moment")
@@ -290,7 +297,7 @@ impl Caller {
         self.check(questions).await
     }
 
-    /// Verifies the login and every right, and returns the principal.
+    /// Verifies the login and every permission, and returns the principal.
     async fn check(&self, questions: Vec<AccessQuestion>) -> Result<Arc<str>, Problem> {
         // `None` asks about the login alone.
         let all = match questions.is_empty() {
@@ -298,8 +305,8 @@ impl Caller {
             false => questions.into_iter().map(Some).collect(),
         };
         let now = Instant::now();
-        // The remembered answers about such a caller are from listeners that demand no login.
-        let lacks_login = self.demands.login && self.authorization.is_empty();
+        // The cached verdicts about such a caller are from listeners that require no login.
+        let lacks_login = self.requirements.login && self.authorization.is_empty();
         let mut principal = None;
         let mut unknown = Vec::new();
         for question in all {
@@ -331,15 +338,14 @@ impl Caller {
         refused.map_or(Ok(principal), Err)
     }
 
-    /// Whether the caller has this right on the cluster. Nothing is audited.
+    /// Whether the caller has this permission on the cluster. Nothing is audited.
     async fn sees_cluster(&self, operation: AclOperation) -> Result<bool, Problem> {
         let (_, allowed) = self.ask(&[on_cluster(operation)], true).await?;
         Ok(allowed == [true])
     }
 
-    /// Asks the cluster. Returns the principal, and for each question whether the caller has this right.
-    /// `is_list` keeps the responses out of the audit log, because nothing is refused by leaving a name out of
-    /// a list.
+    /// Asks the cluster. Returns the principal, and for each question whether the caller has this permission. `is_list`
+    /// keeps the responses out of the audit log, because nothing is refused by leaving a name out of a list.
     async fn ask(
         &self,
         questions: &[AccessQuestion],
@@ -355,7 +361,7 @@ impl Caller {
                 return Err(not_logged_in(why));
             }
             allowed.extend(response.allowed);
-            // A missing answer allows nothing.
+            // A question without a result is denied.
             allowed.resize(end, false);
             if end == questions.len() {
                 return Ok((response.principal.into(), allowed));
@@ -363,14 +369,14 @@ impl Caller {
         }
     }
 
-    /// Asks a node that demands itself what the cluster demands.
+    /// Asks a node whose own requirements are those of the cluster.
     async fn ask_node(&self, questions: &[AccessQuestion], is_list: bool) -> Result<AccessAnswer, Problem> {
         let admin = self.app.own_client.admin();
         let check = admin
             .check_caller(&self.authorization, &self.host)
             .for_request(&self.request)
             .for_list(is_list)
-            .demanding(self.demands.login, self.demands.rights);
+            .demanding(self.requirements.login, self.requirements.acls);
         let response = check.ask(questions).await.map_err(|error| {
             if problem::refuses_gateway(&error) {
                 self.app.access.report(error.message());
@@ -388,7 +394,7 @@ impl Caller {
 }
 
 impl Verdict {
-    /// Returns the principal if it has the right.
+    /// Returns the principal if it has the permission.
     fn check(&self, question: Option<&AccessQuestion>) -> Result<Arc<str>, Problem> {
         match question {
             Some(question) if !self.allowed => Err(denied(&self.principal, question)),
@@ -399,17 +405,17 @@ impl Verdict {
 
 impl Access {
     fn remembered(&self, key: &Fingerprint, now: Instant) -> Option<Verdict> {
-        let responses = self.responses.lock();
-        responses.get(key).filter(|(until, _)| now < *until).map(|(_, verdict)| verdict.clone())
+        let verdicts = self.verdicts.lock();
+        verdicts.get(key).filter(|(until, _)| now < *until).map(|(_, verdict)| verdict.clone())
     }
 
     fn remember(&self, key: Fingerprint, now: Instant, verdict: Verdict) {
-        let mut responses = self.responses.lock();
-        if responses.len() >= MAX_ANSWERS {
-            responses.retain(|_, (until, _)| now < *until);
+        let mut verdicts = self.verdicts.lock();
+        if verdicts.len() >= MAX_VERDICTS {
+            verdicts.retain(|_, (until, _)| now < *until);
         }
-        if responses.len() < MAX_ANSWERS {
-            responses.insert(key, (now + REMEMBER, verdict));
+        if verdicts.len() < MAX_VERDICTS {
+            verdicts.insert(key, (now + VERDICT_TTL, verdict));
         }
     }
 }
@@ -505,11 +511,11 @@ pub(crate) fn fingerprint_with_caller(text: &str) -> Fingerprint {
     CALLER.try_with(with_caller).unwrap_or_else(|_| fingerprint([text]))
 }
 
-/// The schema registry, with the rights of the caller instead of the gateway's.
+/// The schema registry, with the permissions of the caller instead of the gateway's.
 pub(crate) fn schemas(app: &App) -> Schemas {
     let mut schemas = app.own_client.schemas();
     let admin = app.own_client.admin();
-    // The own node answers without the network, even while other nodes hang.
+    // The own node responds without the network, even while other nodes hang.
     if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
         schemas = schemas.preferring(own.clone());
     }
@@ -517,7 +523,7 @@ pub(crate) fn schemas(app: &App) -> Schemas {
         let check = admin
             .check_caller(&caller.authorization, &caller.host)
             .for_request(&caller.request)
-            .demanding(caller.demands.login, caller.demands.rights);
+            .demanding(caller.requirements.login, caller.requirements.acls);
         schemas.clone().on_behalf_of(&check)
     };
     match current() {
@@ -559,7 +565,7 @@ pub(super) async fn alter_cluster_configs(change: String) -> Result<(), Problem>
     caller.check(vec![question]).await.map(drop)
 }
 
-/// Keeps the questions to which the caller has the right. Nothing is audited.
+/// Keeps the questions about permissions that the caller has. Nothing is audited.
 pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<AccessQuestion>, Problem> {
     let Some(caller) = current()? else { return Ok(questions) };
     let (_, allowed) = caller.ask(&questions, true).await?;
@@ -581,9 +587,9 @@ fn visible_names(
     Box::pin(async move { visible(resource, names, String::clone).await.ok().map(BTreeSet::from_iter) })
 }
 
-/// The cluster's demands when the request began.
-pub(super) fn demands() -> Demands {
-    CALLER.try_with(|caller| caller.demands).unwrap_or_default()
+/// The cluster's requirements when the request began.
+pub(super) fn requirements() -> AuthRequirements {
+    CALLER.try_with(|caller| caller.requirements).unwrap_or_default()
 }
 
 #[cfg(test)]

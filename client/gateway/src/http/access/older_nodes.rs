@@ -54,7 +54,7 @@ pub(crate) async fn visible<T>(
         resource,
         name: (*name).clone(),
     };
-    // As over Kafka, the right to describe the cluster shows every group.
+    // As over Kafka, the permission to describe the cluster shows every group.
     if resource == AclResource::Group && caller.sees_cluster(AclOperation::Describe).await? {
         return Ok(things);
     }

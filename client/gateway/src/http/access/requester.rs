@@ -1,15 +1,15 @@
-//! The caller of a request, for the handlers of extensions that decide about rights themselves.
+//! The caller of a request, for the handlers of extensions that decide about permissions themselves.
 
-use super::{Caller, RECHECK, Verdict, authorization, fingerprint, on_cluster};
+use super::{Caller, RECHECK_INTERVAL, Verdict, authorization, fingerprint, on_cluster};
 use crate::app::AppState;
-use crate::extension::Right;
+use crate::extension::Permission;
 use crate::http::problem::Problem;
 use axum::http::{HeaderMap, StatusCode};
 use std::fmt;
 use strandline_client::{AccessQuestion, AclResource};
 use tokio::time::Instant;
 
-/// The caller of a request. Where the cluster checks nobody, it has every right and no name.
+/// The caller of a request. Where the cluster checks nobody, it has every permission and no name.
 #[derive(Clone)]
 pub struct Requester(Option<Caller>);
 
@@ -20,11 +20,11 @@ impl fmt::Debug for Requester {
 }
 
 impl Requester {
-    /// The caller of the request that this task answers.
+    /// The caller of the request that this task serves.
     ///
     /// # Errors
-    /// In a task that a handler has spawned without [`for_caller`](super::for_caller). Its caller is unknown, and
-    /// must not be mistaken for one who needs no rights.
+    /// In a task that a handler has spawned without [`for_caller`](super::for_caller). Its caller is unknown, and must
+    /// not be mistaken for one who needs no permissions.
     pub fn current() -> Result<Requester, Problem> {
         super::current().map(Requester)
     }
@@ -36,13 +36,13 @@ impl Requester {
         (!user.is_empty() && user != "ANONYMOUS").then_some(user)
     }
 
-    /// Whether the caller has a right. Nothing is refused by the response, so it is not in the audit log.
+    /// Whether the caller has a permission. This check refuses no request, so it is not in the audit log.
     ///
     /// # Errors
-    /// If the login is no longer valid, or the cluster does not answer.
-    pub async fn has(&self, right: Right) -> Result<bool, Problem> {
-        let (Some(caller), Some(question)) = (&self.0, question(right)) else { return Ok(true) };
-        // Kept apart from the responses of `require`, which must reach the audit log.
+    /// If the login is no longer valid, or the cluster does not respond.
+    pub async fn has(&self, permission: Permission) -> Result<bool, Problem> {
+        let (Some(caller), Some(question)) = (&self.0, question(permission)) else { return Ok(true) };
+        // Cached apart from the verdicts of `require`, which must reach the audit log.
         let key = fingerprint([&*caller.authorization, &caller.host, &format!("{question:?}"), "quiet"]);
         let now = Instant::now();
         if let Some(verdict) = caller.app.access.remembered(&key, now) {
@@ -54,13 +54,13 @@ impl Requester {
         Ok(allowed)
     }
 
-    /// Checks a right, as the rule of a route does.
+    /// Checks a permission, as the rule of a route does.
     ///
     /// # Errors
-    /// 401 or 403 if the caller is refused; others if the cluster does not answer.
-    pub async fn require(&self, right: Right) -> Result<(), Problem> {
+    /// 401 or 403 if the caller is refused; others if the cluster does not respond.
+    pub async fn require(&self, permission: Permission) -> Result<(), Problem> {
         match &self.0 {
-            Some(caller) => caller.check(question(right).into_iter().collect()).await.map(drop),
+            Some(caller) => caller.check(question(permission).into_iter().collect()).await.map(drop),
             None => Ok(()),
         }
     }
@@ -68,7 +68,7 @@ impl Requester {
     /// Like [`require`](Self::require), for a topic whose name is not known beforehand.
     ///
     /// # Errors
-    /// As there.
+    /// Those of `require`.
     pub async fn require_on_topic(
         &self,
         operation: strandline_client::AclOperation,
@@ -79,14 +79,14 @@ impl Requester {
         caller.check(vec![question]).await.map(drop)
     }
 
-    /// Completes when the caller has logged out or has lost the right. `headers` are those of its request.
-    pub async fn until_refused(self, app: AppState, headers: HeaderMap, right: Right) {
-        let Some(mut caller) = self.0 else { return app.access.demands.demanded().await };
+    /// Completes when the caller has logged out or has lost the permission. `headers` are those of its request.
+    pub async fn until_refused(self, app: AppState, headers: HeaderMap, permission: Permission) {
+        let Some(mut caller) = self.0 else { return app.access.requirements.until_required().await };
         loop {
-            tokio::time::sleep(RECHECK).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
             caller.authorization = authorization(&caller.app, &headers);
-            let problem = caller.check(question(right).into_iter().collect()).await.err();
-            // A cluster that does not answer refuses nobody.
+            let problem = caller.check(question(permission).into_iter().collect()).await.err();
+            // A cluster that does not respond refuses nobody.
             let refusals = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
             if problem.is_some_and(|problem| refusals.contains(&problem.status())) {
                 return;
@@ -105,16 +105,16 @@ pub(crate) fn until_refused(
     let caller = Requester::current();
     async move {
         if let Ok(caller) = caller {
-            caller.until_refused(app, headers, Right::Cluster(operation)).await;
+            caller.until_refused(app, headers, Permission::Cluster(operation)).await;
         }
     }
 }
 
-fn question(right: Right) -> Option<AccessQuestion> {
-    match right {
-        Right::LoggedIn => None,
-        Right::Cluster(operation) => Some(on_cluster(operation)),
-        Right::Topic(operation, name) => {
+fn question(permission: Permission) -> Option<AccessQuestion> {
+    match permission {
+        Permission::LoggedIn => None,
+        Permission::Cluster(operation) => Some(on_cluster(operation)),
+        Permission::Topic(operation, name) => {
             Some(AccessQuestion { operation, resource: AclResource::Topic, name: name.to_owned() })
         }
     }

@@ -3,28 +3,28 @@ use axum::body::Body;
 use http_body_util::BodyExt;
 use tower::ServiceExt;
 
-/// A gateway that checks its callers, and whose cluster does not answer.
+/// A gateway that checks its callers, and whose cluster does not respond.
 fn app() -> AppState {
     let app = App::without_cluster();
-    app.access.demands.set(Demands { login: true, rights: true });
+    app.access.requirements.set(AuthRequirements { login: true, acls: true });
     app
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_live_stream_ends_with_the_right_to_it() {
+async fn a_live_stream_ends_when_its_caller_loses_the_permission() {
     let app = app();
     let key = fingerprint(["Basic x", "", &format!("{:?}", Some(on_cluster(AclOperation::Describe)))]);
-    let answer = |from, allowed| {
+    let cache_verdict = |from, allowed| {
         app.access.remember(key, from, Verdict { principal: "User:alice".into(), allowed });
     };
     let began = Instant::now();
-    answer(began, true);
+    cache_verdict(began, true);
     let request = Request::get("/v1/live").header(AUTHORIZATION, "Basic x").body(Body::empty()).unwrap();
     let response = crate::http::routes(app.clone()).oneshot(request).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     // The response at the time of the next check.
-    answer(began + RECHECK - REMEMBER / 2, false);
-    let body = tokio::time::timeout(2 * RECHECK, response.into_body().collect()).await;
+    cache_verdict(began + RECHECK_INTERVAL - VERDICT_TTL / 2, false);
+    let body = tokio::time::timeout(2 * RECHECK_INTERVAL, response.into_body().collect()).await;
     assert!(!body.expect("the stream ends").unwrap().to_bytes().is_empty());
 }
 

@@ -38,7 +38,7 @@ impl AccessRules {
         Ok(rules.into_iter().partition(|rule| rule.resource != ResourceType::Subject))
     }
 
-    /// Checks the caller's right for each rule, which the audit log then shows with the caller's name.
+    /// Checks the caller's permission for each rule, which the audit log then shows with the caller's name.
     async fn authorize(&self, verb: &str) -> Result<(), Problem> {
         let changes: Vec<_> = self.rules.iter().map(|rule| format!("{verb} the rule: {rule}")).collect();
         access::alter_cluster(changes).await
@@ -116,7 +116,7 @@ pub(super) async fn remove(
         let filters: Vec<_> = subjects.iter().map(AccessFilter::from).collect();
         subjects = admin.remove_access_rules(&filters, false).await?;
     }
-    // Last, because they may include the gateway's own right to remove rules.
+    // Last, because they may include the gateway's own permission to remove rules.
     if !general.is_empty() {
         let filters: Vec<_> = general.iter().map(AccessFilter::from).collect();
         let removed = admin.remove_access_rules(&filters, false).await;

@@ -1,4 +1,4 @@
-//! `GET /v1/me`: the caller and its rights, so that a page offers only what will be allowed.
+//! `GET /v1/me`: the caller and its permissions, so that a page offers only what will be allowed.
 
 use crate::app::check_topic_name;
 use crate::http::access;
@@ -87,11 +87,11 @@ pub(super) async fn show(
         allowed.map(|question| question.operation.to_string()).collect()
     };
     let principal = access::principal();
-    let demands = access::demands();
+    let requirements = access::requirements();
     let me = Me {
         principal: (!principal.is_empty()).then(|| principal.to_string()),
-        login_required: demands.login,
-        rules_apply: demands.rights,
+        login_required: requirements.login,
+        rules_apply: requirements.acls,
         cluster: on(AclResource::Cluster),
         topic: params.topic.is_some().then(|| on(AclResource::Topic)),
         group: params.group.is_some().then(|| on(AclResource::Group)),

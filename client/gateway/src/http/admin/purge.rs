@@ -2,8 +2,8 @@
 
 use crate::app::{AppState, check_topic_name};
 use crate::http::access;
-use crate::http::declared::no_body;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
+use crate::http::option_checks::no_body;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;

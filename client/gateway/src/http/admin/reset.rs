@@ -2,9 +2,9 @@
 
 use crate::app::{AppState, check_topic_name};
 use crate::http::access;
-use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
 use crate::http::groups::check_group;
+use crate::http::option_checks::DryRunParams;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;

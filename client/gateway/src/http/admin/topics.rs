@@ -2,8 +2,8 @@
 
 use crate::app::{AppState, check_topic_name};
 use crate::http::access;
-use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
+use crate::http::option_checks::DryRunParams;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;

@@ -101,7 +101,7 @@ pub(super) async fn list(
         .query(|cluster| cluster.traffic.readers_of(&partitions, MAX_GROUPS))
         .await
         .unwrap_or_default();
-    let now_ms = app.own_client.now_ms();
+    let wall_ms = app.own_client.now_ms();
     let partition = |tp: &TopicPartition| TransactionPartition {
         topic: tp.topic.to_string(),
         partition: tp.partition,
@@ -110,7 +110,7 @@ pub(super) async fn list(
         groups: readers.get(tp).cloned().unwrap_or_default(),
     };
     let transactions = open.into_iter().map(|one| OpenTransaction {
-        open_ms: one.start_time_ms.map(|start| now_ms.saturating_sub(start).max(0)),
+        open_ms: one.start_time_ms.map(|start| wall_ms.saturating_sub(start).max(0)),
         timeout_ms: u64::try_from(one.timeout.as_millis()).unwrap_or(u64::MAX),
         partitions: one.partitions.iter().map(partition).collect(),
         pending_groups: BTreeSet::from_iter(one.offsets.into_iter().map(|pending| pending.group))
@@ -126,7 +126,7 @@ fn is_open(transaction: &TransactionDescription) -> bool {
     matches!(transaction.state.as_str(), "Ongoing" | "PrepareCommit" | "PrepareAbort")
 }
 
-/// The ends of partitions for readers with this isolation; none if a leader does not answer.
+/// The ends of partitions for readers with this isolation; none if a leader does not respond.
 async fn ends(
     admin: &Admin,
     isolation: Isolation,

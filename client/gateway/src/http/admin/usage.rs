@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use strandline_client::{OffsetSpec, TierDescription};
-use strandline_operations::preview::usage::{Log, TopicReader, distance, offsets, readers, sizes};
+use strandline_operations::preview::usage::{LogOffsets, TopicReader, distance, offsets, readers, sizes};
 use utoipa::{IntoParams, ToSchema};
 
 #[derive(Deserialize, IntoParams)]
@@ -81,7 +81,7 @@ pub(super) async fn show(
     let admin = app.client().admin();
     let topic = admin.describe_topic(&name).await?;
     let before = async { offsets(&admin, &topic, OffsetSpec::Timestamp(params.before?)).await };
-    let (log, before) = tokio::join!(Log::of(&admin, &topic), before);
+    let (log, before) = tokio::join!(LogOffsets::of(&admin, &topic), before);
     let (sizes, (groups, groups_complete)) = tokio::join!(
         sizes(&admin, access::PREVIEW_CHECKS, &topic),
         readers(&admin, access::PREVIEW_CHECKS, &name, log.as_ref(), None)
@@ -91,7 +91,7 @@ pub(super) async fn show(
     };
     Ok(Json(TopicUsage {
         partitions: topic.partitions.len(),
-        records: log.as_ref().map(Log::records),
+        records: log.as_ref().map(LogOffsets::records),
         records_before: log.as_ref().zip(before).map(|(log, before)| distance(&log.starts, &before)),
         bytes: sizes.is_some().then(|| sum(|tier| tier.local_bytes)),
         tier: (sizes.is_some() && topic.is_tiered()).then(|| TierUsage {

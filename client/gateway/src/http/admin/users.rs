@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use strandline_limits::aside;
+use strandline_limits::offload;
 use utoipa::{IntoParams, ToSchema};
 
 /// Longest password, which the login form still takes.
@@ -97,7 +97,7 @@ pub(super) async fn add(State(app): State<AppState>, request: WriteRequest) -> R
     check_password(&password)?;
     access::alter_cluster([format!("add user {name}")]).await?;
     // Hashing the password takes milliseconds.
-    aside::run(app.client().admin().add_user(&name, &password)).await?;
+    offload::run(app.client().admin().add_user(&name, &password)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn set_password(
     let NewPassword { password } = secret_body(&request, r#"{"password":"TEXT"}"#)?;
     check_password(&password)?;
     access::alter_cluster([format!("set the password of user {name}")]).await?;
-    aside::run(app.client().admin().set_password(&name, &password)).await?;
+    offload::run(app.client().admin().set_password(&name, &password)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -21,7 +21,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Limit};
+use strandline_limits::{AffectedClients, Bottleneck, Limit};
 
 /// The refusal of a write, ready to be sent.
 pub(crate) struct EarlyRefusal {
@@ -56,11 +56,11 @@ impl Admission {
             return None;
         }
         let wait = self.count(Refusal::Requests);
-        self.crowd();
+        self.note_refused_write();
         self.reporter.refused(|| Bottleneck {
             limit: Limit::HttpWrites,
             owner: self.write_shares.largest(),
-            affected: Affected::Node,
+            affected: AffectedClients::Node,
         });
         let seconds = wait.as_secs() + 1;
         let mut response = Response::new(Body::from(self.prepared.0[wait.as_secs() as usize].clone()));
@@ -79,10 +79,10 @@ impl Admission {
         Duration::from_secs(SECONDS).mul_f64(f64::from(part) / (f64::from(u32::MAX) + 1.0))
     }
 
-    /// Reports a write without a slot, which wakes the governor.
-    pub(super) fn crowd(&self) {
-        if self.crowd.fetch_add(1, Ordering::Relaxed) == 0 {
-            self.crowded.notify_one();
+    /// Counts a write that got no slot, and wakes the task that adapts the limit.
+    pub(super) fn note_refused_write(&self) {
+        if self.refused_writes.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.write_refused.notify_one();
         }
     }
 

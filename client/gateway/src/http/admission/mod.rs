@@ -1,5 +1,5 @@
-//! Admission control: a token bucket per client, and limits on the requests and bytes in flight. A request
-//! over a limit is answered with 429 and `Retry-After` before its body is read, so nothing has happened.
+//! Admission control: a token bucket per client, and limits on the requests and bytes in flight. A request over a limit
+//! is refused with 429 and `Retry-After` before its body is read, so nothing has happened.
 //!
 //! ```text
 //!  request ─▶ token bucket of the client ─▶ slot (writes and reads) ─▶ bytes ─▶ read the body ─▶ handler
@@ -8,8 +8,8 @@
 //!
 //! One user gets only a part of the slots and bytes, and its writes to one topic only a part of that ([`shares`]).
 //!
-//! A request holds its [`Permit`] until it has been answered. When the gateway is overloaded with writes, the
-//! [`governor`] lowers their limit, and [`early_refusal`] answers most of them before they are routed.
+//! A request holds its [`Permit`] until its response is ready. When the gateway is overloaded with writes,
+//! [`adaptive_limit`] lowers their limit, and [`early_refusal`] refuses most of them before they are routed.
 //!
 //! Two rules apply to everything that callers share. A caller that waits for a node or for its own client cannot
 //! hold all of it. Near a limit, the caller that uses most is slowed or refused first. The manual's page on HTTP
@@ -30,32 +30,34 @@
 //! | ingestion: event streams | 200, and 50 for one tenant | the next stream, with 429 |
 //! | ingestion: calls of webhooks | 16 for each webhook | that webhook |
 
+mod adaptive_limit;
 mod adjustable_semaphore;
 mod bucket;
 mod early_refusal;
-mod governor;
 mod shares;
 
 use super::access;
 use super::problem::Problem;
 use crate::app::is_topic_name;
 use crate::config::GatewayConfig;
-use crate::lanes::Topics;
+use crate::producer_slots::Topics;
 use crate::reporter::{self, Reporter};
+use adaptive_limit::{AdaptiveLimit, TICK};
 use adjustable_semaphore::{AdjustablePermit, AdjustableSemaphore};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode, Uri};
 use bucket::Buckets;
 pub(crate) use early_refusal::EarlyRefusal;
 use early_refusal::PreparedBodies;
-use governor::{Governor, TICK};
 pub(crate) use shares::is_fair;
 use shares::{Holder, Share, Shares, User};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Budget, CloseCounts, Limit, Owner, Recipient, Reservation};
+use strandline_limits::{
+    AffectedClients, Bottleneck, Budget, CloseCounts, Limit, Owner, Recipient, Reservation,
+};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -82,10 +84,10 @@ pub(crate) struct Admission {
     refusals: [AtomicU64; REASONS.len()],
     reporter: Reporter,
     prepared: PreparedBodies,
-    /// Writes refused for lack of a slot since the governor's last tick. `crowded` is notified of the first
-    /// one.
-    crowd: AtomicU64,
-    crowded: Notify,
+    /// Writes refused for lack of a slot since the last tick of the adaptive limit. `write_refused` is notified of the
+    /// first one.
+    refused_writes: AtomicU64,
+    write_refused: Notify,
     /// Wakes connections that are paused after a refusal: slots are free again.
     room: Notify,
     /// Memory for responses with records. A node in the same process has its own part of `fetch.inflight.max.bytes`, so
@@ -186,8 +188,8 @@ impl Admission {
             refusals: Default::default(),
             reporter: Reporter::default(),
             prepared: PreparedBodies::new(),
-            crowd: AtomicU64::new(0),
-            crowded: Notify::new(),
+            refused_writes: AtomicU64::new(0),
+            write_refused: Notify::new(),
             room: Notify::new(),
             responses: Budget::new(config.max_response_bytes),
             closed: CloseCounts::default(),
@@ -262,7 +264,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Returns the slots that writes leave of the configured limit, whatever the governor has set.
+    /// Returns the slots that writes leave of the configured limit, whatever the adaptive limit is.
     fn free_writes(&self) -> usize {
         self.max_writes.saturating_sub(self.writes.taken())
     }
@@ -275,7 +277,7 @@ impl Admission {
     fn no_slot(&self, class: Class, holder: &Holder) -> Problem {
         match class {
             Class::Write => {
-                self.crowd();
+                self.note_refused_write();
                 self.report(Limit::HttpWrites, holder, || self.write_shares.largest());
             }
             Class::Read => self.report(Limit::HttpReads, holder, || self.read_shares.largest()),
@@ -292,7 +294,11 @@ impl Admission {
     fn report(&self, limit: Limit, refused: &Holder, owner: impl FnOnce() -> Owner) {
         self.reporter.refused(|| {
             let topic = refused.destinations.iter().find(|destination| is_topic_name(destination)).cloned();
-            Bottleneck { limit, owner: owner(), affected: topic.map_or(Affected::Node, Affected::Topic) }
+            Bottleneck {
+                limit,
+                owner: owner(),
+                affected: topic.map_or(AffectedClients::Node, AffectedClients::Topic),
+            }
         });
     }
 
@@ -332,20 +338,20 @@ impl Admission {
     }
 
     /// Adjusts the limit of writes in flight while writes are refused. Never returns.
-    pub(crate) async fn govern(&self) -> ! {
+    pub(crate) async fn adapt_write_limit(&self) -> ! {
         loop {
-            self.crowded.notified().await;
-            let mut governor = Governor::new(self.max_writes);
+            self.write_refused.notified().await;
+            let mut adaptive_limit = AdaptiveLimit::new(self.max_writes);
             loop {
                 let due = Instant::now() + TICK;
                 sleep_until(due).await;
-                let refused = self.crowd.swap(0, Ordering::Relaxed);
-                let limit = governor.tick(due.elapsed(), refused);
+                let refused = self.refused_writes.swap(0, Ordering::Relaxed);
+                let limit = adaptive_limit.tick(due.elapsed(), refused);
                 // Writes that only wait for the cluster use no processor, and must not keep the others out.
                 self.writes.set_limit(self.max_writes.min(limit + self.write_shares.stalled()));
                 // Resume paused connections as far as there are slots, the longest waiting first.
                 (0..self.writes.left() / 2).for_each(|_| self.room.notify_one());
-                if governor.is_at_rest() {
+                if adaptive_limit.is_at_rest() {
                     break;
                 }
             }

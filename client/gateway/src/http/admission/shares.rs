@@ -44,10 +44,10 @@ pub(super) struct User {
 
 /// The holders of one limit. It has entries only for the requests in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Shares(Arc<Mutex<Ledger>>);
+pub(super) struct Shares(Arc<Mutex<ShareTable>>);
 
 #[derive(Debug)]
-struct Ledger {
+struct ShareTable {
     users: BTreeMap<User, usize>,
     /// A write counts in full for each of its destinations that has not responded.
     destinations: BTreeMap<(User, Arc<str>), usize>,
@@ -78,13 +78,13 @@ pub(super) struct Share {
 
 impl Shares {
     pub(super) fn new(request_timeout: Duration) -> Self {
-        let ledger = Ledger {
+        let table = ShareTable {
             users: BTreeMap::new(),
             destinations: BTreeMap::new(),
             holders: BTreeMap::new(),
             request_timeout,
         };
-        Shares(Arc::new(Mutex::new(ledger)))
+        Shares(Arc::new(Mutex::new(table)))
     }
 
     /// Notes that `holder` takes `amount` out of `free`. Returns `None` if it has its part already.
@@ -97,11 +97,11 @@ impl Shares {
     ) -> Option<Share> {
         let taken = Instant::now();
         if amount > 0 {
-            let mut ledger = self.0.lock();
-            if !ledger.allows(holder, amount, free) {
+            let mut table = self.0.lock();
+            if !table.allows(holder, amount, free) {
                 return None;
             }
-            ledger.add(holder, address, amount, taken);
+            table.add(holder, address, amount, taken);
         }
         Some(Share {
             shares: self.clone(),
@@ -115,24 +115,24 @@ impl Shares {
 
     /// Names the caller that holds most.
     pub(super) fn largest(&self) -> Owner {
-        let ledger = self.0.lock();
-        let Some((user, _)) = ledger.users.iter().max_by_key(|(_, amount)| **amount) else {
+        let table = self.0.lock();
+        let Some((user, _)) = table.users.iter().max_by_key(|(_, amount)| **amount) else {
             return Owner::Unknown;
         };
-        let of_user = ledger.holders.iter().filter(|(holder, _)| holder.user == *user);
+        let of_user = table.holders.iter().filter(|(holder, _)| holder.user == *user);
         let largest = of_user.max_by_key(|(_, holding)| holding.amount);
         reporter::caller(&user.principal, largest.and_then(|(_, holding)| holding.address))
     }
 
     /// Returns the amount of the holders that get no responses.
     pub(super) fn stalled(&self) -> usize {
-        let ledger = self.0.lock();
-        let stalled = ledger.holders.values().filter(|holding| holding.responded.elapsed() > STALLED);
+        let table = self.0.lock();
+        let stalled = table.holders.values().filter(|holding| holding.responded.elapsed() > STALLED);
         stalled.map(|holding| holding.amount).sum()
     }
 }
 
-impl Ledger {
+impl ShareTable {
     fn allows(&self, holder: &Holder, amount: usize, free: usize) -> bool {
         let mut left = (free + 1).saturating_sub(amount);
         // All callers without names together are no user.
@@ -203,15 +203,15 @@ impl Share {
     /// Replaces this share as if its request arrived now. `free` is what is left beside this share. Returns `false`, and
     /// changes nothing, if `holder` has its part already.
     pub(super) fn replace(&mut self, holder: Holder, amount: usize, free: usize) -> bool {
-        let mut ledger = self.shares.0.lock();
-        ledger.remove(self, self.amount);
+        let mut table = self.shares.0.lock();
+        table.remove(self, self.amount);
         self.finished.clear();
-        let is_allowed = amount == 0 || ledger.allows(&holder, amount, free + self.amount);
+        let is_allowed = amount == 0 || table.allows(&holder, amount, free + self.amount);
         if is_allowed {
             self.holder = holder;
             self.amount = amount;
         }
-        ledger.add(&self.holder, self.address, self.amount, self.taken);
+        table.add(&self.holder, self.address, self.amount, self.taken);
         is_allowed
     }
 
@@ -238,10 +238,10 @@ impl Drop for Share {
             return;
         }
         let now = Instant::now();
-        let mut ledger = self.shares.0.lock();
-        ledger.remove(self, self.amount);
-        let is_timeout = now - self.taken >= ledger.request_timeout / 2;
-        if !is_timeout && let Some(holding) = ledger.holders.get_mut(&self.holder) {
+        let mut table = self.shares.0.lock();
+        table.remove(self, self.amount);
+        let is_timeout = now - self.taken >= table.request_timeout / 2;
+        if !is_timeout && let Some(holding) = table.holders.get_mut(&self.holder) {
             holding.responded = now;
         }
     }
@@ -282,8 +282,8 @@ mod tests {
         }
         assert_eq!(shares.largest(), reporter::caller(&"a".into(), None));
         drop(taken);
-        let ledger = shares.0.lock();
-        assert!(ledger.users.is_empty() && ledger.holders.is_empty());
+        let table = shares.0.lock();
+        assert!(table.users.is_empty() && table.holders.is_empty());
     }
 
     #[test]

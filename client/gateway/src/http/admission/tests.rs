@@ -82,7 +82,8 @@ fn a_refusal_is_reported_with_the_caller_that_holds_most() {
     let _large = admission.admit(&parts(&[]), Class::Write, 60).unwrap();
     refused(admission.admit(&write_to("/v1/topics/t/records"), Class::Write, 50));
     let owner = reporter::caller(&"".into(), Some([192, 0, 2, 1].into()));
-    let expected = Bottleneck { limit: Limit::HttpBytes, owner, affected: Affected::Topic("t".into()) };
+    let expected =
+        Bottleneck { limit: Limit::HttpBytes, owner, affected: AffectedClients::Topic("t".into()) };
     let recent = node.0.recent();
     assert_eq!((recent.len(), &recent[0].bottleneck, recent[0].impact.refused), (1, &expected, 1));
 }

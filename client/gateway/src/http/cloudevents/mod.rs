@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 use strandline_operations::event::MAX_EVENTS;
 
 const STRUCTURED: &str = "application/cloudevents+json";
@@ -89,7 +89,7 @@ impl Attributes<'_> {
     }
 }
 
-/// A visitor that checks the members of a JSON event as the specification demands: attribute names consist of
+/// A visitor that checks the members of a JSON event as the specification requires: attribute names consist of
 /// lower-case letters and digits, and there is at most one data member.
 struct Members;
 
@@ -142,7 +142,7 @@ pub(crate) fn records(
     headers: &HeaderMap,
     body: &Bytes,
     topic: &Arc<str>,
-) -> Result<Vec<Draft>, String> {
+) -> Result<Vec<RecordDraft>, String> {
     match mode {
         Mode::Binary => Ok(vec![binary(headers, body, topic)?]),
         Mode::Structured => {
@@ -160,14 +160,14 @@ pub(crate) fn records(
     }
 }
 
-fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<Draft, String> {
+fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<RecordDraft, String> {
     if !raw.get().starts_with('{') {
         return Err("a CloudEvent must be a JSON object".to_owned());
     }
     let attributes: Attributes<'_> = serde_json::from_str(raw.get()).map_err(|error| error.to_string())?;
     attributes.check()?;
     let _: Members = serde_json::from_str(raw.get()).map_err(|error| error.to_string())?;
-    let record = Draft::to(topic.clone())
+    let record = RecordDraft::to(topic.clone())
         .value(body.slice_ref(raw.get().as_bytes()))
         .header("content-type", Bytes::from_static(STRUCTURED.as_bytes()));
     Ok(match attributes.partitionkey {
@@ -176,8 +176,8 @@ fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<Draft, S
     })
 }
 
-fn binary(headers: &HeaderMap, body: &Bytes, topic: &Arc<str>) -> Result<Draft, String> {
-    let mut record = Draft::to(topic.clone()).value(body.clone());
+fn binary(headers: &HeaderMap, body: &Bytes, topic: &Arc<str>) -> Result<RecordDraft, String> {
+    let mut record = RecordDraft::to(topic.clone()).value(body.clone());
     for (name, value) in attributes(headers)? {
         if name == "partitionkey" {
             record = record.key(value.clone());

@@ -4,7 +4,7 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
     pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }
 
-fn made(pairs: &[(&'static str, &str)], body: &str) -> Result<Vec<Draft>, String> {
+fn made(pairs: &[(&'static str, &str)], body: &str) -> Result<Vec<RecordDraft>, String> {
     let headers = headers(pairs);
     let mode = mode(&headers)?.expect("it carries CloudEvents");
     records(mode, &headers, &Bytes::copy_from_slice(body.as_bytes()), &"t".into())
@@ -15,11 +15,14 @@ const EVENT: &str = r#"{"specversion":"1.0","id":"1","source":"/s","type":"t","d
 #[test]
 fn a_structured_event_is_stored_unchanged() {
     let records = made(&[("content-type", "application/cloudevents+json; charset=UTF-8")], EVENT).unwrap();
-    let expected = Draft::to("t").value(EVENT).header("content-type", "application/cloudevents+json");
+    let expected = RecordDraft::to("t").value(EVENT).header("content-type", "application/cloudevents+json");
     assert_eq!(records, [expected]);
     let keyed = EVENT.replace("\"id\"", "\"partitionkey\":\"k\",\"id\"");
     let records = made(&[("content-type", "application/cloudevents+json")], &keyed).unwrap();
-    assert_eq!(records[0].clone(), Draft::to("t").value(keyed).key("k").header("content-type", STRUCTURED));
+    assert_eq!(
+        records[0].clone(),
+        RecordDraft::to("t").value(keyed).key("k").header("content-type", STRUCTURED)
+    );
 }
 
 #[test]
@@ -27,7 +30,7 @@ fn a_batch_becomes_one_structured_record_per_event() {
     let batch = [("content-type", "application/cloudevents-batch+json")];
     let other = EVENT.replace("\"1\"", "\"2\"");
     let records = made(&batch, &format!("[{EVENT}, {other}]")).unwrap();
-    let one = |value: &str| Draft::to("t").value(value.to_owned()).header("content-type", STRUCTURED);
+    let one = |value: &str| RecordDraft::to("t").value(value.to_owned()).header("content-type", STRUCTURED);
     assert_eq!(records, [one(EVENT), one(&other)]);
     assert_eq!(made(&batch, "[]").unwrap(), []);
     assert!(made(&batch, &format!("[{EVENT},{{}}]")).unwrap_err().starts_with("event 1"));
@@ -45,7 +48,7 @@ fn a_binary_event_has_its_attributes_in_headers_and_its_data_unchanged() {
         ("accept", "*/*"),
     ];
     let records = made(&sent, "not json").unwrap();
-    let expected = Draft::to("t")
+    let expected = RecordDraft::to("t")
         .value("not json")
         .key("k")
         .header("ce_specversion", "1.0")

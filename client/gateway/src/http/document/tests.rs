@@ -1,10 +1,10 @@
 use super::*;
 use proptest::prelude::*;
-use strandline_operations::Draft;
+use strandline_operations::RecordDraft;
 use strandline_operations::event::Event;
 
 /// The record that an event writes.
-fn parsed(event: &str) -> Result<Draft, String> {
+fn parsed(event: &str) -> Result<RecordDraft, String> {
     let body = Bytes::copy_from_slice(event.as_bytes());
     let event: Event<'_> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     event.record(&"t".into(), &body)
@@ -29,15 +29,15 @@ fn consumed(key: Option<&[u8]>, value: Option<&[u8]>, headers: &[(&str, Option<&
 }
 
 /// The record that has to be sent to read this one.
-fn sent(read: &ConsumerRecord) -> Draft {
-    let mut record = Draft::to("t").timestamp_ms(read.timestamp_ms);
+fn sent(read: &ConsumerRecord) -> RecordDraft {
+    let mut record = RecordDraft::to("t").timestamp_ms(read.timestamp_ms);
     if let Some(key) = &read.key {
         record = record.key(key.clone());
     }
     if let Some(value) = &read.value {
         record = record.value(value.clone());
     }
-    read.headers.iter().cloned().fold(record, Draft::with_header)
+    read.headers.iter().cloned().fold(record, RecordDraft::with_header)
 }
 
 fn shown(record: &ConsumerRecord) -> String {

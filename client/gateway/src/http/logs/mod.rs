@@ -14,13 +14,13 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::Value;
-use strandline_limits::aside;
+use strandline_limits::offload;
 use utoipa::ToSchema;
 
 /// An export as JSON may have this many times `http.max.body.bytes`. Usual ones grow to three times their size.
 const MAX_GROWTH: usize = 8;
 
-/// Serves an export in either encoding with a handler for JSON, and answers in the encoding of the request.
+/// Serves an export in either encoding with a handler for JSON, and responds in the encoding of the request.
 pub async fn in_any_encoding<F>(
     app: &AppState,
     mut request: WriteRequest,
@@ -32,7 +32,7 @@ where
     let is_protobuf = essence(&request.headers).contains("protobuf");
     if is_protobuf
         && let Err(problem) =
-            aside::run_if(request.is_large(), async { convert_request(app, &mut request) }).await
+            offload::run_if(request.is_large(), async { convert_request(app, &mut request) }).await
     {
         return convert_response(problem.into_response()).await;
     }

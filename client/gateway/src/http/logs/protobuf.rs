@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_the_rejections_and_the_cause() {
+    fn responses_have_the_rejections_and_the_cause() {
         assert_eq!(response(&json!({})), b"");
         let partial = json!({"partialSuccess": {"rejectedLogRecords": 2, "errorMessage": "no"}});
         assert_eq!(response(&partial), b"\x0a\x06\x08\x02\x12\x02no");

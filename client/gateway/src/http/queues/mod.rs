@@ -42,7 +42,7 @@ struct QueueName {
 }
 
 impl QueueName {
-    /// Checks both names, and the caller's right on the topic. The route's rule has checked the group.
+    /// Checks both names, and the caller's permission on the topic. The route's rule has checked the group.
     async fn check(&self, app: &App) -> Result<(), Problem> {
         check_group(&self.group)?;
         app.topic(&self.topic).await.map(drop)

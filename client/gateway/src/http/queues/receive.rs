@@ -7,7 +7,7 @@ use crate::http::decompression;
 use crate::http::document::RecordDocument;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
-use crate::http::records_body::{Encoded, json, records_response};
+use crate::http::records_body::{EncodedJson, json, records_response};
 use crate::http::typed::Decoder;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
@@ -102,7 +102,7 @@ pub(super) async fn receive(
         let read =
             reader.read(move |client| async move { client.receive(&name.topic, &name.group, options).await });
         let records = read.await.map_err(decompression::problem)?;
-        let mut unsent = Unsent { client: &client, queue: &queue, records };
+        let mut unsent = UnsentRecords { client: &client, queue: &queue, records };
         let (count, body) = encode(&app, &unsent.records, params.decode, max_bytes as usize).await?;
         if count == 0 {
             break body;
@@ -138,7 +138,7 @@ async fn encode(
     records: &[LockedRecord],
     decode: bool,
     max_bytes: usize,
-) -> Result<(usize, Encoded), Problem> {
+) -> Result<(usize, EncodedJson), Problem> {
     let mut decoder = decode.then(|| Decoder::new(app));
     let mut fitting = Vec::new();
     let mut bytes = 0;
@@ -148,7 +148,7 @@ async fn encode(
             break;
         }
         bytes += size(&locked.record);
-        decompression::move_aside_for(std::slice::from_ref(&locked.record)).await;
+        decompression::offload_if_large(std::slice::from_ref(&locked.record)).await;
         let decoded = match &mut decoder {
             Some(decoder) => Some(decoder.record(&locked.record).await?),
             None => None,
@@ -171,13 +171,13 @@ fn size(record: &ConsumerRecord) -> usize {
 }
 
 /// Locked records that are in no response. Dropping them gives them back, without counting a delivery.
-struct Unsent<'a> {
+struct UnsentRecords<'a> {
     client: &'a Client,
     queue: &'a QueueName,
     records: Vec<LockedRecord>,
 }
 
-impl Drop for Unsent<'_> {
+impl Drop for UnsentRecords<'_> {
     fn drop(&mut self) {
         if !self.records.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -3,8 +3,8 @@
 use super::QueueName;
 use super::status::JobOfQueue;
 use crate::app::AppState;
-use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
+use crate::http::option_checks::DryRunParams;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! Schemas in the bodies of requests and answers.
+//! Schemas in the bodies of requests and responses.
 
 use super::error::{RegistryError, Result};
 use super::parameters::Parameters;

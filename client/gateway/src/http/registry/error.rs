@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn problems_of_the_gateway_get_codes_of_the_registry_and_keep_their_advice() {
-        for (status, code, answered) in [
+        for (status, code, expected) in [
             (400, 400, 400),
             (401, 40101, 401),
             (403, 40301, 403),
@@ -110,7 +110,7 @@ mod tests {
         ] {
             let problem = Problem::new(StatusCode::from_u16(status).unwrap(), "x", "it failed");
             let error = RegistryError::from(problem.hint("try again").retry_after(Duration::from_secs(2)));
-            assert_eq!(error.status(), answered);
+            assert_eq!(error.status(), expected);
             assert_eq!(error.body(), format!(r#"{{"error_code":{code},"message":"it failed; try again"}}"#));
             assert_eq!(error.retry_after, Some(Duration::from_secs(2)));
         }

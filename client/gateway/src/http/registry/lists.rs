@@ -1,4 +1,4 @@
-//! Requests for lists. The nodes leave out what the caller may not see.
+//! Requests for lists. The nodes leave out the entries that the caller may not see.
 
 use super::Call;
 use super::documents;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, Version, code};
 
-/// Maximum size of the schemas in one answer. A gateway builds one such answer at a time.
+/// Maximum size of the schemas in one response. A gateway builds one such response at a time.
 const MAX_LIST_BYTES: usize = 128 << 20;
 
 fn deleted(call: &Call) -> Result<Deleted> {

@@ -1,4 +1,4 @@
-//! Media types: which one a client wants, and answers that have it.
+//! Selects the media type that a client wants, and builds responses of that type.
 
 use super::error::RegistryError;
 use axum::body::Body;
@@ -48,7 +48,7 @@ impl MediaType {
         MediaType(best.0)
     }
 
-    pub fn answer(self, body: String) -> Response {
+    pub fn respond(self, body: String) -> Response {
         let mut response = Response::new(Body::from(body));
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(self.0));
@@ -58,7 +58,7 @@ impl MediaType {
     }
 
     pub fn refusal(self, error: &RegistryError) -> Response {
-        let mut response = self.answer(error.body());
+        let mut response = self.respond(error.body());
         *response.status_mut() = error.status();
         if let Some(wait) = error.retry_after {
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);

@@ -1,5 +1,5 @@
-//! The schema registry, with the HTTP API of Confluent's. It only translates: the nodes decide, also about the
-//! caller's rights.
+//! The schema registry, with the HTTP API of Confluent's. It only translates: the nodes decide, also about the caller's
+//! permissions.
 //!
 //! ```text
 //! request ─▶ row of ROUTES ─▶ admission ─▶ Call ─▶ schemas, lists or scopes ─▶ client.schemas() ─▶ a node
@@ -9,7 +9,7 @@
 
 mod documents;
 mod error;
-mod known_ids;
+mod id_cache;
 mod lists;
 mod media;
 mod parameters;
@@ -17,7 +17,7 @@ mod routes;
 mod schemas;
 mod scopes;
 
-pub(crate) use known_ids::KnownIds;
+pub(crate) use id_cache::SchemaIdCache;
 pub(super) use routes::document;
 
 use super::access;
@@ -33,7 +33,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use documents::Audience;
 use error::{RegistryError, Result};
-use known_ids::Question;
+use id_cache::CacheKey;
 use media::MediaType;
 use parameters::Parameters;
 use routes::{Operation, ROUTES};
@@ -60,14 +60,14 @@ const ROOTS: [&str; 10] = [
 
 /// An admitted request.
 struct Call {
-    /// The registry, with the caller's rights.
+    /// The registry, with the caller's permissions.
     registry: Schemas,
     parameters: Parameters,
     /// Members of the body.
     body: Map<String, Value>,
     audience: Audience,
-    /// For a request by id at a node's gateway: the index of the node's metadata before it is asked, and the question.
-    repeatable: Option<(u64, Question)>,
+    /// For a request by id at a node's gateway: the index of the node's metadata before it is asked, and the cache key.
+    repeatable: Option<(u64, CacheKey)>,
 }
 
 /// Every path of [`ROUTES`], also within a context, and also with a slash at its end, which Java's client sends.
@@ -93,7 +93,7 @@ pub(crate) fn is_addressed(path: &str, headers: &HeaderMap) -> bool {
     ROOTS.into_iter().any(is_below) || (path == "/" && media::is_of_registry_client(headers))
 }
 
-/// Answers with a problem of the gateway: as an error of the registry on its paths, as a problem document elsewhere.
+/// Responds with a problem of the gateway: as an error of the registry on its paths, as a problem document elsewhere.
 pub(crate) fn refusal(problem: Problem, path: &str, headers: &HeaderMap) -> Response {
     match is_addressed(path, headers) {
         true => MediaType::wanted(headers).refusal(&problem.into()),
@@ -104,7 +104,7 @@ pub(crate) fn refusal(problem: Problem, path: &str, headers: &HeaderMap) -> Resp
 /// `GET /`: an empty document for clients of the registry, which test their address with it, else the dashboard.
 pub(super) async fn root(headers: HeaderMap) -> Response {
     let mut response = match media::is_of_registry_client(&headers) {
-        true => MediaType::wanted(&headers).answer("{}".to_owned()),
+        true => MediaType::wanted(&headers).respond("{}".to_owned()),
         false => super::dashboard::page(headers).await.into_response(),
     };
     response.headers_mut().append(VARY, HeaderValue::from_static("accept"));
@@ -119,7 +119,7 @@ async fn handle(app: AppState, path: &'static str, request: Request) -> Response
     };
     match Box::pin(admit_and_run(&app, route.operation, request)).await {
         Ok(_) if route.operation == Operation::DeleteContext => StatusCode::NO_CONTENT.into_response(),
-        Ok(body) => media.answer(body),
+        Ok(body) => media.respond(body),
         Err(error) => media.refusal(&error),
     }
 }
@@ -153,9 +153,10 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
         let write = WriteRequest::from_request(Request::from_parts(parts, body), app).await?;
         (write.json()?, write.permit)
     };
-    if let Some(known) = repeatable.as_ref().and_then(|(index, question)| app.known_ids.get(*index, question))
+    if let Some(cached) =
+        repeatable.as_ref().and_then(|(index, cache_key)| app.id_cache.get(*index, cache_key))
     {
-        return Ok(known);
+        return Ok(cached);
     }
     let call = Call { registry: access::schemas(app), parameters, body, audience, repeatable };
     // The SDK has the same limit for each of its calls, and its error names the cause.
@@ -166,10 +167,10 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
     })
 }
 
-fn repeatable(app: &AppState, uri: &Uri, audience: Audience) -> Option<(u64, Question)> {
+fn repeatable(app: &AppState, uri: &Uri, audience: Audience) -> Option<(u64, CacheKey)> {
     let index = app.host.node.as_ref()?.metadata_index()?;
     let request = access::fingerprint_with_caller(uri.path_and_query()?.as_str());
-    Some((index, Question { request, audience }))
+    Some((index, CacheKey { request, audience }))
 }
 
 async fn run(app: &AppState, operation: Operation, call: Call) -> Result<String> {
@@ -177,7 +178,7 @@ async fn run(app: &AppState, operation: Operation, call: Call) -> Result<String>
     let document = match operation {
         O::Register => schemas::register(call).await?,
         O::Check => schemas::check(call).await?,
-        O::ById => return schemas::read_id(call, &app.known_ids).await,
+        O::ById => return schemas::read_id(call, &app.id_cache).await,
         O::Find | O::Version | O::WithMetadata | O::ByGuid => schemas::read(call, operation).await?,
         O::VersionText | O::TextById => return schemas::read_text(call, operation).await,
         O::Delete => schemas::delete(call).await?,

@@ -1,7 +1,7 @@
 //! The table of routes, from which the router and the OpenAPI document are made.
 //!
-//! The routes only translate: the nodes decide about schemas, ids and rights, with the caller's credentials. All routes
-//! share one handler, because each handler of axum costs build time.
+//! The routes only translate: the nodes decide about schemas, ids and permissions, with the caller's credentials. All
+//! routes share one handler, because each handler of axum costs build time.
 
 use super::media::V1_JSON;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, ParameterBuilder, ParameterIn};

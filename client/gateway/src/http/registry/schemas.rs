@@ -3,7 +3,7 @@
 use super::Call;
 use super::documents::{self, Audience};
 use super::error::{RegistryError, Result};
-use super::known_ids::KnownIds;
+use super::id_cache::SchemaIdCache;
 use super::parameters::{MAX_NUMBER, split_subject};
 use super::routes::Operation;
 use serde_json::{Value, json};
@@ -84,14 +84,14 @@ pub(super) async fn read(mut call: Call, operation: Operation) -> Result<Value> 
     Ok(document_of(found, &call, operation))
 }
 
-/// Returns the body of the response, and keeps it if the schema is in the subject or context that the caller has named.
-/// Any other answer could change with a registration that this node has not applied yet.
-pub(super) async fn read_id(mut call: Call, known: &KnownIds) -> Result<String> {
+/// Returns the body of the response, and caches it if the schema is in the subject or context that the caller has
+/// named. Any other response could change with a registration that this node has not applied yet.
+pub(super) async fn read_id(mut call: Call, cache: &SchemaIdCache) -> Result<String> {
     let found = find(&mut call, Operation::ById).await?;
     let is_as_named = is_in_scope(&found.schema.subject, &call.parameters.scope_of_id());
     let body = document_of(found, &call, Operation::ById).to_string();
-    if let Some((index, question)) = call.repeatable.filter(|_| is_as_named) {
-        known.insert(index, question, &body);
+    if let Some((index, cache_key)) = call.repeatable.filter(|_| is_as_named) {
+        cache.insert(index, cache_key, &body);
     }
     Ok(body)
 }

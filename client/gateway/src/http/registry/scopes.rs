@@ -84,7 +84,7 @@ fn members_of(settings: ScopeSettings, level_name: &str) -> Map<String, Value> {
     members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-/// Answers with the scope's own settings and the removed ones. `null` or an empty string removes a setting.
+/// Responds with the scope's own settings and the removed ones. `null` or an empty string removes a setting.
 pub(super) async fn set_settings(mut call: Call) -> Result<Value> {
     let mut settings = ScopeSettings::default();
     let mut unset = Vec::new();

@@ -6,20 +6,21 @@
 //! ```
 //!
 //! A long search is a series of requests, each with a budget. The gateway keeps nothing between them, so each is
-//! checked against the caller's rights and quota, any gateway can continue, and a search ends when its client does.
+//! checked against the caller's permissions and quota, any gateway can continue, and a search ends when its client
+//! does.
 //!
 //! Invariant: `complete` is true only if every offset of the ranges was read, or is counted as deleted.
 
 mod merge;
 mod ranges;
 mod scan;
+mod slots;
 mod stored;
-mod turns;
 
 use super::consume::{IsolationLevel, at_most};
 use super::extract::{PathParams, ReadRequest, text_of};
 use super::problem::Problem;
-use super::quota::{HasQuota, Scanned};
+use super::quota::{HasQuota, ScannedBytes};
 use super::records_body::{json, records_response};
 use crate::app::{App, AppState, check_topic_name};
 use axum::Extension;
@@ -31,6 +32,7 @@ use merge::{Budget, Stop};
 use ranges::Ranges;
 use scan::{Query, Scan};
 use serde::{Deserialize, Serialize};
+use slots::SearchSlots;
 use std::sync::Arc;
 use std::time::Duration;
 use stored::{RecordWriter, StoredRecord};
@@ -38,7 +40,6 @@ use strandline_client::TopicPartition;
 use strandline_limits::Position;
 use strandline_operations::filter::Filter;
 use tokio::time::{Instant, timeout};
-use turns::Turns;
 use utoipa::ToSchema;
 
 /// Searches that a gateway runs at once, which bounds their memory. Others wait for [`QUEUE_TIMEOUT`].
@@ -141,7 +142,7 @@ struct UnavailablePartition {
 
 /// Limits the searches that a handler runs at once.
 pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppState> {
-    handler.route_layer(Extension(Arc::new(Turns::new(MAX_SEARCHES))))
+    handler.route_layer(Extension(Arc::new(SearchSlots::new(MAX_SEARCHES))))
 }
 
 /// Search the records of a topic
@@ -164,25 +165,25 @@ pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppSta
 pub(super) async fn search(
     State(app): State<AppState>,
     PathParams(name): PathParams<String>,
-    Extension(turns): Extension<Arc<Turns>>,
+    Extension(slots): Extension<Arc<SearchSlots>>,
     ReadRequest(permit): ReadRequest,
     request: Request,
 ) -> Result<Response, Problem> {
     check_topic_name(&name)?;
     let has_quota = request.extensions().get::<HasQuota>().is_some();
     let request = parse(&app, request).await?;
-    let _turn = timeout(QUEUE_TIMEOUT, turns.take(super::access::principal())).await.map_err(|_| {
+    let _slot = timeout(QUEUE_TIMEOUT, slots.take(super::access::principal())).await.map_err(|_| {
         let detail =
             format!("this gateway runs {MAX_SEARCHES} searches at once, and keeps one turn for other users");
         Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-in-flight", detail)
             .hint("try again in a moment, or use another gateway")
             .retry_after(Duration::from_secs(1))
     })?;
-    let answer = run(&app, &name, &request, has_quota).await?;
-    app.meters.read(answer.records.len());
-    let body = json(&answer);
-    let scanned = Scanned(answer.bytes);
-    drop(answer);
+    let page = run(&app, &name, &request, has_quota).await?;
+    app.meters.read(page.records.len());
+    let body = json(&page);
+    let scanned = ScannedBytes(page.bytes);
+    drop(page);
     let memory = app.admission.reservation(&permit);
     let part = timeout(app.config.request_timeout, memory.take(body.len(), Position::Behind)).await;
     if !part.is_ok_and(|part| part.keep(body.len())) {

@@ -17,7 +17,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) type Ranges = BTreeMap<i32, Option<Range<i64>>>;
 
 #[derive(Default)]
-pub(super) struct Located {
+pub(super) struct RangeLookup {
     pub(super) ranges: BTreeMap<i32, Range<i64>>,
     /// An empty range at the end of each partition.
     pub(super) ends: Ranges,
@@ -34,14 +34,14 @@ pub(super) async fn locate(
     client: &Client,
     topic: &TopicDescription,
     request: &SearchRequest,
-) -> Result<Located, Problem> {
+) -> Result<RangeLookup, Problem> {
     let since = request.since.as_deref().map(|since| parse(topic, since)).transpose()?.unwrap_or_default();
     let wanted = match (&request.cursor, request.partition) {
         (Some(cursor), _) => parse(topic, cursor)?,
         (None, Some(partition)) => Ranges::from([(partition, None)]),
         (None, None) => topic.partitions.iter().map(|found| (found.partition, None)).collect(),
     };
-    let mut located = Located { ends: since.clone(), ..Located::default() };
+    let mut located = RangeLookup { ends: since.clone(), ..RangeLookup::default() };
     let mut by_leader: BTreeMap<u64, Vec<TopicPartition>> = BTreeMap::new();
     for (partition, range) in wanted {
         let described = usize::try_from(partition).ok().and_then(|index| topic.partitions.get(index));

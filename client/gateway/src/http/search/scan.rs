@@ -26,7 +26,7 @@ const MAX_WAITING_BYTES: u64 = 2 << 20;
 /// Largest growth from one window to the next.
 const GROWTH: i64 = 8;
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time for which a leader may hold a fetch after it has answered one without records.
+/// Time for which a leader may hold a fetch after it has returned no records for an earlier one.
 const SECOND_TRY: Duration = Duration::from_secs(1);
 /// Time for comparing the records of one window. A few bytes can take long to decode.
 const COMPARE_TIME: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ pub(super) struct Scan {
 }
 
 /// The result of reading a window.
-enum Read {
+enum WindowRead {
     /// The records from the start of the window to this offset.
     Until(i64, Vec<ConsumerRecord>),
     /// The log now begins at this offset, after the start of the window.
@@ -168,13 +168,14 @@ impl Scan {
                 return Ok(());
             }
         };
-        decompression::move_aside_for(&records).await;
+        decompression::offload_if_large(&records).await;
         if self.order == Order::Newest {
             records.reverse();
         }
         let before = self.range.end - self.range.start;
         let compare = self.compare(query, step, &records);
-        let compared = if query.filter.is_empty() { compare.await } else { typed::asking(compare).await? };
+        let compared =
+            if query.filter.is_empty() { compare.await } else { typed::call_codec(compare).await? };
         let is_through = compared.map_err(|error| {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schemas-unavailable", error.to_string())
         })?;
@@ -251,13 +252,15 @@ impl Scan {
                 Order::Oldest => start..end.min(start.saturating_add(size)),
             };
             match self.read(reader, window.clone(), step.window_bytes * MAX_EXCESS).await? {
-                Read::Until(reached, records) if reached == window.end || self.order == Order::Oldest => {
+                WindowRead::Until(reached, records)
+                    if reached == window.end || self.order == Order::Oldest =>
+                {
                     return Ok((window.start..reached, records));
                 }
-                Read::Until(reached, records) => {
+                WindowRead::Until(reached, records) => {
                     size = ((window.end - reached) / 2).min(records.len() as i64 / 2).max(1);
                 }
-                Read::DeletedBefore(log_start) => {
+                WindowRead::DeletedBefore(log_start) => {
                     self.range.start = log_start.min(end);
                     self.deleted = self.deleted.saturating_add(self.range.start - start);
                 }
@@ -266,7 +269,12 @@ impl Scan {
     }
 
     /// Reads a window from its start until `max_bytes`, or until a large record: the next read could wait for its memory.
-    async fn read(&mut self, reader: &Reader, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
+    async fn read(
+        &mut self,
+        reader: &Reader,
+        window: Range<i64>,
+        max_bytes: u64,
+    ) -> Result<WindowRead, String> {
         let mut position = window.start;
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -287,7 +295,7 @@ impl Scan {
                 Ok(page) => page,
                 Err(error) => match error.kind() {
                     ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > position => {
-                        return Ok(Read::DeletedBefore(*log_start_offset));
+                        return Ok(WindowRead::DeletedBefore(*log_start_offset));
                     }
                     _ => return Err(decompression::describe(&error)),
                 },
@@ -306,7 +314,7 @@ impl Scan {
             }
         }
         self.bytes_per_offset = (bytes / position.abs_diff(window.start).max(1)).max(1);
-        Ok(Read::Until(position, records))
+        Ok(WindowRead::Until(position, records))
     }
 }
 

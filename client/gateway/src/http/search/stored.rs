@@ -12,9 +12,9 @@ use strandline_client::ConsumerRecord;
 use utoipa::ToSchema;
 
 /// A response ends with the record that brings it to this size.
-const ANSWER_BYTES: u64 = 2 << 20;
+const RESPONSE_BYTES: u64 = 2 << 20;
 
-/// Converts the records of one answer.
+/// Converts the records of one response.
 pub(super) struct RecordWriter {
     decoder: Decoder,
     bytes: u64,
@@ -29,7 +29,7 @@ impl RecordWriter {
 
     /// Whether the response must end here. Never true before the first record.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= ANSWER_BYTES || self.decoder.is_full()
+        self.bytes >= RESPONSE_BYTES || self.decoder.is_full()
     }
 
     pub(super) async fn write(&mut self, record: &ConsumerRecord) -> Result<StoredRecord, Problem> {

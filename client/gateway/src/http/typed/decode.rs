@@ -1,6 +1,6 @@
-//! Decodes the records of one answer, within limits of size and time.
+//! Decodes the records of one response, within limits of size and time.
 
-use super::{Turns, asking};
+use super::{YieldTimer, call_codec};
 use crate::app::App;
 use crate::http::access;
 use crate::http::nesting::is_readable;
@@ -22,9 +22,9 @@ const MAX_JSON_BYTES: usize = 4 << 20;
 /// A larger key or value is not tried.
 const MAX_STORED_BYTES: usize = 8 * MAX_JSON_BYTES;
 /// A response ends with the record that brings its decoded JSON to this size.
-const ANSWER_BYTES: usize = 2 << 20;
+const RESPONSE_BYTES: usize = 2 << 20;
 /// A response ends with the record that brings the time for decoding to this. A few bytes can take long.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+const RESPONSE_TIME: Duration = Duration::from_secs(2);
 /// A response ends with the record that names this many unknown schemas. Each is a request to the cluster.
 const MAX_UNKNOWN: usize = 64;
 /// Characters of the reason why a part was not decoded. It may quote the record or the schema.
@@ -88,18 +88,24 @@ pub(crate) struct Decoder {
     unknown: BTreeMap<Name, String>,
     bytes: usize,
     spent: Duration,
-    turns: Turns,
+    yield_timer: YieldTimer,
 }
 
 impl Decoder {
     pub(crate) fn new(app: &App) -> Decoder {
         let codec = access::codec(app);
-        Decoder { codec, unknown: BTreeMap::new(), bytes: 0, spent: Duration::ZERO, turns: Turns::new() }
+        Decoder {
+            codec,
+            unknown: BTreeMap::new(),
+            bytes: 0,
+            spent: Duration::ZERO,
+            yield_timer: YieldTimer::new(),
+        }
     }
 
     /// Whether the response must end here. Never true before the first record.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= ANSWER_BYTES || self.spent >= ANSWER_TIME || self.unknown.len() >= MAX_UNKNOWN
+        self.bytes >= RESPONSE_BYTES || self.spent >= RESPONSE_TIME || self.unknown.len() >= MAX_UNKNOWN
     }
 
     /// Decodes the key and the value of a record.
@@ -107,7 +113,7 @@ impl Decoder {
     /// # Errors
     /// 503 if the cluster cannot say which schema the record has.
     pub(crate) async fn record(&mut self, record: &ConsumerRecord) -> Result<DecodedRecord, Problem> {
-        self.turns.share().await;
+        self.yield_timer.yield_if_due().await;
         let began = Instant::now();
         let key = self.part(Part::Key, record.key.as_deref(), &record.headers).await?;
         let value = self.part(Part::Value, record.value.as_deref(), &record.headers).await?;
@@ -138,7 +144,7 @@ impl Decoder {
         if let Some(why) = self.unknown.get(&name) {
             return Ok(self.failed(why.clone()));
         }
-        let decoded = match asking(self.codec.decode(part, bytes, headers)).await? {
+        let decoded = match call_codec(self.codec.decode(part, bytes, headers)).await? {
             Ok(decoded) => decoded,
             Err(error) => {
                 let why = match (&error, name) {
@@ -194,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_that_would_spoil_the_answer_is_not_embedded() {
+    fn json_that_would_spoil_the_response_is_not_embedded() {
         let exact = r#"{"b":12345678901234567890123,"a":1.50}"#;
         assert_eq!(embeddable(exact.to_owned()).unwrap().get(), exact);
         for (json, says) in [

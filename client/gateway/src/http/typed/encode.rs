@@ -1,15 +1,15 @@
 //! Encodes the keys and values of one request, before any of its records is written.
 
-use super::{Turns, asking};
+use super::{YieldTimer, call_codec};
 use crate::app::App;
 use crate::http::access;
 use crate::http::problem::Problem;
 use axum::http::StatusCode;
 use std::collections::BTreeMap;
 use strandline_client::schemas::codec::{Codec, CodecError, ResolvedSchema};
-use strandline_limits::aside;
-use strandline_operations::Draft;
-use strandline_operations::event::{Lookup, Unencoded, part_name, with_part};
+use strandline_limits::offload;
+use strandline_operations::RecordDraft;
+use strandline_operations::event::{SchemaLookup, UnencodedPart, part_name, with_part};
 use tokio::time::Instant;
 
 /// Different schemas in one request. Each may be a request to the cluster.
@@ -23,10 +23,10 @@ const MAX_SCHEMAS: usize = 1_000;
 /// if the cluster fails. Nothing was written.
 pub(crate) async fn encode(
     app: &App,
-    records: Vec<Draft>,
-    parts: Vec<(usize, Unencoded)>,
+    records: Vec<RecordDraft>,
+    parts: Vec<(usize, UnencodedPart)>,
     single: bool,
-) -> Result<Vec<Draft>, Problem> {
+) -> Result<Vec<RecordDraft>, Problem> {
     if parts.is_empty() {
         return Ok(records);
     }
@@ -36,7 +36,7 @@ pub(crate) async fn encode(
         schemas: BTreeMap::new(),
         bytes: 0,
         deadline: Instant::now() + app.config.request_timeout,
-        turns: Turns::new(),
+        yield_timer: YieldTimer::new(),
     };
     let mut parts = parts.into_iter().peekable();
     let mut complete = Vec::with_capacity(records.len());
@@ -53,19 +53,24 @@ struct Encoder<'a> {
     app: &'a App,
     codec: Codec,
     /// All events of a request get the same latest version.
-    schemas: BTreeMap<Lookup, ResolvedSchema>,
+    schemas: BTreeMap<SchemaLookup, ResolvedSchema>,
     bytes: usize,
     deadline: Instant,
-    turns: Turns,
+    yield_timer: YieldTimer,
 }
 
 impl Encoder<'_> {
-    async fn add(&mut self, record: Draft, part: Unencoded, index: Option<usize>) -> Result<Draft, Problem> {
-        self.turns.share().await;
+    async fn add(
+        &mut self,
+        record: RecordDraft,
+        part: UnencodedPart,
+        index: Option<usize>,
+    ) -> Result<RecordDraft, Problem> {
+        self.yield_timer.yield_if_due().await;
         if Instant::now() >= self.deadline {
             return Err(self.timed_out());
         }
-        let Unencoded { part, json, lookup, message } = part;
+        let UnencodedPart { part, json, lookup, message } = part;
         let place = |suffix: &str| {
             let event = index.map(|index| format!("event {index}: ")).unwrap_or_default();
             format!("{event}\"{}{suffix}\"", part_name(part))
@@ -73,7 +78,7 @@ impl Encoder<'_> {
         let schema = self.schema(&lookup, || place("Schema")).await?;
         let decoded = json.clone();
         let json = String::from_utf8_lossy(&json);
-        let encoding = aside::run(async { schema.encode(&json, message.as_deref()) });
+        let encoding = offload::run(async { schema.encode(&json, message.as_deref()) });
         let encoded = tokio::time::timeout_at(self.deadline, encoding).await.map_err(|_| self.timed_out())?;
         let framed = encoded.map_err(|error| {
             Problem::invalid(format!("{}: {error}", place(""))).hint(match &*json {
@@ -100,7 +105,7 @@ impl Encoder<'_> {
 
     async fn schema(
         &mut self,
-        lookup: &Lookup,
+        lookup: &SchemaLookup,
         place: impl Fn() -> String,
     ) -> Result<ResolvedSchema, Problem> {
         if let Some(schema) = self.schemas.get(lookup) {
@@ -111,9 +116,11 @@ impl Encoder<'_> {
                 .hint("nothing was written; split the batch"));
         }
         let found = match lookup {
-            Lookup::Id(id) => asking(self.codec.by_id(*id)).await?,
-            Lookup::Guid(guid, _) => asking(self.codec.by_guid(*guid)).await?,
-            Lookup::Subject(subject, version) => asking(self.codec.by_subject(subject, *version)).await?,
+            SchemaLookup::Id(id) => call_codec(self.codec.by_id(*id)).await?,
+            SchemaLookup::Guid(guid, _) => call_codec(self.codec.by_guid(*guid)).await?,
+            SchemaLookup::Subject(subject, version) => {
+                call_codec(self.codec.by_subject(subject, *version)).await?
+            }
         };
         let schema = found.map_err(|error| {
             let detail = format!("{}: {error}", place());
@@ -123,13 +130,13 @@ impl Encoder<'_> {
                 _ => Problem::invalid(detail).hint("nothing was written"),
             }
         })?;
-        if let Lookup::Guid(guid, Some(id)) = lookup
+        if let SchemaLookup::Guid(guid, Some(id)) = lookup
             && *id != schema.id
         {
             let detail = format!("{}: the schema {guid} has the id {}, not {id}", place(), schema.id);
             return Err(Problem::invalid(detail).hint("nothing was written; leave out one of the two"));
         }
-        if let Lookup::Subject(subject, _) = lookup
+        if let SchemaLookup::Subject(subject, _) = lookup
             && !schema.in_default_context
         {
             let why = "is an alias into another context, whose ids mean other schemas to readers";

@@ -6,7 +6,7 @@
 //! body, and a guid in a header ◀─▶  "value":{…},"valueSchema":{"id":7,"guid":"…"}
 //! ```
 //!
-//! Schemas are looked up with the rights of the caller.
+//! Schemas are looked up with the permissions of the caller.
 
 mod decode;
 mod encode;
@@ -19,20 +19,20 @@ use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::schemas::code;
 use strandline_client::schemas::codec::CodecError;
-use strandline_limits::aside;
+use strandline_limits::offload;
 use tokio::time::Instant;
 
 /// Time for which a request waits for one schema, and for its turn to use it.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
 /// Longest time between two chances for other requests to use the thread.
-const TURN: Duration = Duration::from_millis(2);
+const YIELD_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Runs a call that may ask the registry, parse a schema and decode. The outer error ends the request: the cluster has
-/// failed or refuses the caller, or the gateway is busy. The inner one is a response about this schema or record.
-pub(super) async fn asking<T>(
+/// failed or refuses the caller, or the gateway is busy. The inner one concerns only this schema or record.
+pub(super) async fn call_codec<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
-    let why = match tokio::time::timeout(LOOKUP_WITHIN, aside::run(call)).await {
+    let why = match tokio::time::timeout(LOOKUP_WITHIN, offload::run(call)).await {
         Err(_) => format!("no response within {LOOKUP_WITHIN:?}, from the cluster or from a busy gateway"),
         Ok(Err(CodecError::Registry(error))) => match error.registry_code() {
             Some(code::NOT_LOGGED_IN) => {
@@ -60,15 +60,15 @@ fn is_temporary(error: &strandline_client::Error) -> bool {
 
 /// Lets other requests run during a long series of records, whose cached schemas never make it wait.
 #[derive(Debug)]
-struct Turns(Instant);
+struct YieldTimer(Instant);
 
-impl Turns {
-    fn new() -> Turns {
-        Turns(Instant::now())
+impl YieldTimer {
+    fn new() -> YieldTimer {
+        YieldTimer(Instant::now())
     }
 
-    async fn share(&mut self) {
-        if self.0.elapsed() >= TURN {
+    async fn yield_if_due(&mut self) {
+        if self.0.elapsed() >= YIELD_INTERVAL {
             tokio::task::yield_now().await;
             self.0 = Instant::now();
         }

@@ -1,9 +1,9 @@
 //! The state of the cluster as this gateway sees it. Pure: query results go in, documents and events come
 //! out.
 //!
-//! Two kinds of information are kept apart: the cluster's metadata (the newest that any node returned), and
-//! whether a node answers this gateway. A node that was killed is silent immediately; it is fenced only when
-//! the controller decides so.
+//! Two kinds of information are kept apart: the cluster's metadata (the newest that any node returned), and whether a
+//! node responds to this gateway. A node that was killed is silent immediately; it is fenced only when the controller
+//! decides so.
 //!
 //! Invariant: metadata never becomes older ([`NodeView::metadata_index`]).
 
@@ -23,7 +23,7 @@ const MAX_EVENTS: usize = 100;
 /// silent immediately.
 const MAX_TIMEOUTS: u32 = 2;
 
-/// Why a node did not answer.
+/// Why a node did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeError {
     pub(super) error: String,
@@ -110,7 +110,7 @@ impl ClusterView {
     /// message if anything changed.
     pub(super) fn apply_node_views(
         &mut self,
-        now_ms: i64,
+        wall_ms: i64,
         nodes: BTreeMap<u64, Result<NodeView, NodeError>>,
         others: Vec<NodeView>,
     ) -> Option<Vec<u8>> {
@@ -128,7 +128,7 @@ impl ClusterView {
                 Err(error) => {
                     contact.missed += 1;
                     if contact.silent.is_none() && (!error.timed_out || contact.missed >= MAX_TIMEOUTS) {
-                        contact.silent = Some((now_ms, error.error.clone()));
+                        contact.silent = Some((wall_ms, error.error.clone()));
                         events.push(EventKind::Node { node: *id, state: "silent" });
                     }
                 }
@@ -140,15 +140,15 @@ impl ClusterView {
         if let Some(view) = newest.filter(|view| view.metadata_index >= self.metadata_index) {
             self.metadata(&view, &mut events);
         }
-        self.publish(now_ms, before, events)
+        self.publish(wall_ms, before, events)
     }
 
-    /// Applies what the doctor has found. Returns a message if anything changed.
-    pub(super) fn apply_diagnosis(&mut self, now_ms: i64, diagnosis: Diagnosis) -> Option<Vec<u8>> {
+    /// Applies the doctor's findings. Returns a message if anything changed.
+    pub(super) fn apply_diagnosis(&mut self, wall_ms: i64, diagnosis: Diagnosis) -> Option<Vec<u8>> {
         let before = self.summary();
         self.diagnosis = Some(diagnosis);
         self.count();
-        self.publish(now_ms, before, Vec::new())
+        self.publish(wall_ms, before, Vec::new())
     }
 
     /// Changes with the nodes, leaders and replicas, after which the doctor may find something else. Commits
@@ -163,7 +163,7 @@ impl ClusterView {
     /// anything changed.
     pub(super) fn apply_topics(
         &mut self,
-        now_ms: i64,
+        wall_ms: i64,
         view: NodeView,
         intended: BTreeMap<String, Vec<u32>>,
     ) -> Option<Vec<u8>> {
@@ -189,7 +189,7 @@ impl ClusterView {
             self.count();
             self.version += 1;
         }
-        self.publish(now_ms, before, events)
+        self.publish(wall_ms, before, events)
     }
 
     fn metadata(&mut self, view: &NodeView, events: &mut Vec<EventKind>) {
@@ -234,12 +234,12 @@ impl ClusterView {
         }
     }
 
-    fn publish(&mut self, now_ms: i64, before: Cluster, events: Vec<EventKind>) -> Option<Vec<u8>> {
+    fn publish(&mut self, wall_ms: i64, before: Cluster, events: Vec<EventKind>) -> Option<Vec<u8>> {
         let cluster = self.summary();
         if events.is_empty() && cluster == before {
             return None;
         }
-        let new: Vec<Event> = events.into_iter().map(|kind| Event { t: now_ms, kind }).collect();
+        let new: Vec<Event> = events.into_iter().map(|kind| Event { t: wall_ms, kind }).collect();
         self.events.extend(new.iter().cloned());
         self.events.drain(..self.events.len().saturating_sub(MAX_EVENTS));
         Some(json(&Change { cluster, events: &new }))

@@ -51,7 +51,7 @@ fn at(index: u64, topics: Vec<TopicDescription>) -> NodeView {
     }
 }
 
-/// Answers of all three nodes, with the same metadata index.
+/// Responses of all three nodes, with the same metadata index.
 fn all(index: u64) -> BTreeMap<u64, Result<NodeView, NodeError>> {
     (1..=3).map(|id| (id, Ok(at(index, Vec::new())))).collect()
 }

@@ -7,7 +7,7 @@ use super::documents::{GroupPoint, GroupSummary, Point, Queue, Tick, TopicPoint,
 use super::meters::Reading;
 use super::rate::Rate;
 use super::series::{HISTORY_MS, Series};
-use super::writes::Writes;
+use super::writes::WriteLatencies;
 use crate::extension::NextOffsets;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct Traffic {
     left_out: bool,
     /// The gateway's counters at the last tick.
     meters: Option<(Instant, Reading)>,
-    pub(super) writes: Writes,
+    pub(super) writes: WriteLatencies,
     history: VecDeque<Point>,
     /// The times at which the series of the topics and groups were recorded.
     series_times: VecDeque<i64>,

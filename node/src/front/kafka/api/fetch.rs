@@ -3,15 +3,15 @@
 //!
 //! Fetch responses alone are encoded by hand, because `kafka-protocol` would copy the records.
 
-use super::fetch_answer::{FetchAnswer, PartitionAnswer, Records};
+use super::fetch_response::{FetchResponseFields, PartitionResponse, Records};
 use super::{NONE, Node, epoch_of, node_of};
 use crate::access::quota::{MAX_MUTE, Traffic};
 use crate::error::ServeError;
-use crate::front::kafka::answer::Answer;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::code;
+use crate::front::kafka::encoded_response::EncodedResponse;
+use crate::front::kafka::fetch_session::{FetchSessionRequest, NO_SESSION, SessionFetch};
 use crate::front::kafka::fetch_set::{Entry, FetchPosition, FetchSet, Key, TopicKey};
-use crate::front::kafka::session::{Ask, NO_SESSION, SessionFetch};
 use crate::front::spans;
 use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
@@ -28,7 +28,7 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Repeats, Reservation};
+use strandline_limits::{RepeatLimit, Reservation};
 use strandline_metadata::Image;
 use strandline_record::{
     BatchBuilder, BatchHeader, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId, TopicId,
@@ -54,7 +54,7 @@ struct Read {
     /// Number of the partition's [`Entry`].
     number: u64,
     key: Key,
-    response: PartitionAnswer,
+    response: PartitionResponse,
     /// Whether the response must not wait for records.
     is_urgent: bool,
     /// Whether an incremental response must contain it.
@@ -77,7 +77,7 @@ struct ReadEnd {
 }
 
 impl Read {
-    fn new(entry: &Entry, response: PartitionAnswer, end: ReadEnd, request: &FetchRequest) -> Self {
+    fn new(entry: &Entry, response: PartitionResponse, end: ReadEnd, request: &FetchRequest) -> Self {
         let is_urgent =
             response.code != NONE || response.diverging.is_some() || response.preferred_replica >= 0;
         let has_batches = !response.records.is_empty() || !response.skipped.is_empty();
@@ -93,7 +93,10 @@ impl Read {
 }
 
 /// Serves a fetch. A long poll ends early when `memory_wanted` completes.
-pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answer, Duration), Refusal> {
+pub async fn fetch(
+    call: &Call,
+    memory_wanted: BoxFuture<'_, ()>,
+) -> Result<(EncodedResponse, Duration), Refusal> {
     let request: FetchRequest = call.decode()?;
     let wanted = wanted(call, &request);
     // Followers may not fetch on a listener for clients (CVE-2018-1288).
@@ -101,7 +104,7 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         let refused = ClusterAuthorizationFailed.code();
         let partitions: Vec<_> = wanted
             .into_iter()
-            .map(|(key, _)| (key.topic, PartitionAnswer::error(key.partition, refused)))
+            .map(|(key, _)| (key.topic, PartitionResponse::error(key.partition, refused)))
             .collect();
         return Ok((
             encode(call, &request, (refused, NO_SESSION), partitions, Duration::ZERO),
@@ -109,7 +112,7 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         ));
     }
     let context = call.context();
-    let ask = Ask {
+    let session_request = FetchSessionRequest {
         session: request.session_id,
         // Requests of versions without sessions decode with the epoch of a request without a session.
         epoch: request.session_epoch,
@@ -117,7 +120,8 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         fresh_id: ((context.random_u64() & 0x7fff_ffff) as i32).max(1),
         now_ms: context.now_ms(),
     };
-    let begun = call.front.sessions.lock().begin(&call.name(), ask, wanted, &forgotten(call, &request));
+    let begun =
+        call.front.sessions.lock().begin(&call.name(), session_request, wanted, &forgotten(call, &request));
     let mut begun = match begun {
         Ok(begun) => begun,
         Err(code) => {
@@ -130,13 +134,17 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
     let (mut read, memory) = wait(call, &request, &mut begun, memory_wanted).await;
-    let turn =
+    let quota_delay =
         call.admit(Traffic::Consumed, read.iter().map(|read| read.response.records.len()).sum(), MAX_MUTE);
     let with_records = read.iter().filter(|read| !read.response.records.is_empty());
     let topic_ids = with_records.filter_map(|read| Some(find(&context.image(), &read.key).ok()?.topic));
-    call.report_quota(Traffic::Consumed, turn.as_ref().ok().map(|turn| turn.throttle), topic_ids);
-    if turn.is_err() {
-        // Kafka answers a throttled fetch without partitions too (KIP-219).
+    call.report_quota(
+        Traffic::Consumed,
+        quota_delay.as_ref().ok().map(|quota_delay| quota_delay.throttle),
+        topic_ids,
+    );
+    if quota_delay.is_err() {
+        // Kafka also omits the partitions from the response to a throttled fetch (KIP-219).
         read.clear();
     }
     let SessionFetch { session, incremental, .. } = begun;
@@ -145,13 +153,13 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         call.front.sessions.lock().finish(begun);
     }
     let bytes: usize = read.iter().map(|read| read.response.records.len()).sum();
-    let throttled = turn.map_or(MAX_MUTE, |turn| turn.throttle);
+    let throttled = quota_delay.map_or(MAX_MUTE, |quota_delay| quota_delay.throttle);
     count(call, &read);
     if span.is_traced() {
         let failed = read.iter().map(|read| read.response.code).find(|code| *code != NONE);
         span.fetched(bytes, failed.map(|code| format!("error {code}")));
     }
-    let partitions: Vec<(TopicKey, PartitionAnswer)> = read
+    let partitions: Vec<(TopicKey, PartitionResponse)> = read
         .into_iter()
         .filter(|read| read.is_news || !incremental)
         .map(|read| (read.key.topic, read.response))
@@ -168,7 +176,7 @@ pub fn isolation_of(level: i8) -> Isolation {
 fn count(call: &Call, read: &[Read]) {
     let meters = &call.context().meters.kafka;
     for Read { key, response, .. } in read {
-        meters.answered(response.code);
+        meters.count_code(response.code);
         if !response.records.is_empty() {
             let tp = find(&call.context().image(), key).ok();
             call.service.broker.count_fetched(
@@ -203,7 +211,7 @@ fn wanted(call: &Call, request: &FetchRequest) -> Vec<(Key, FetchPosition)> {
         }));
     }
     if wanted.len() > FetchWait::UNCOUNTED_PARTITIONS {
-        let mut mentions = Repeats::default();
+        let mut mentions = RepeatLimit::default();
         wanted.retain(|(key, _)| mentions.count(key.clone()).is_ok());
     }
     wanted
@@ -250,7 +258,7 @@ async fn wait(
     }
     loop {
         let image = context.image();
-        partitions.collect_changes(&call.rights, image.access_changed_at);
+        partitions.collect_changes(&call.permissions, image.access_changed_at);
         let memory = context.responses.reservation(&call.connection.recipient);
         let due = partitions.due();
         let read = match due.is_empty() {
@@ -355,16 +363,16 @@ async fn read_one(
     (room, first): (usize, bool),
     memory: &Reservation,
     end: &mut ReadEnd,
-) -> Result<PartitionAnswer, PartitionAnswer> {
+) -> Result<PartitionResponse, PartitionResponse> {
     let Entry { key, wanted, waiter, .. } = entry;
-    let failed = |code| PartitionAnswer::error(key.partition, code);
+    let failed = |code| PartitionResponse::error(key.partition, code);
     let found = find(image, key);
     let name = match (&key.topic, &found) {
         (TopicKey::Name(name), _) => Some(name),
         (TopicKey::Id(_), Ok(tp)) => image.topics.get(&tp.topic).map(|topic| &topic.name),
         (TopicKey::Id(_), Err(_)) => None,
     };
-    if name.is_some_and(|name| !call.rights.may_read(&call.context().access, name)) {
+    if name.is_some_and(|name| !call.permissions.may_read(&call.context().access, name)) {
         return Err(failed(TopicAuthorizationFailed.code()));
     }
     let tp = found.map_err(failed)?;
@@ -414,9 +422,9 @@ async fn read_one(
     match read {
         Ok(fetched) if call.version < KNOWS_ZSTD && has_zstd(&fetched) => {
             let log_start = fetched.log_start.0;
-            Err(PartitionAnswer { log_start, ..failed(UnsupportedCompressionType.code()) })
+            Err(PartitionResponse { log_start, ..failed(UnsupportedCompressionType.code()) })
         }
-        Ok(fetched) => Ok(PartitionAnswer {
+        Ok(fetched) => Ok(PartitionResponse {
             number: key.partition,
             code: NONE,
             high_watermark: fetched.high_watermark.0,
@@ -446,7 +454,7 @@ async fn read_one(
                 }
                 _ => None,
             };
-            Err(PartitionAnswer { log_start, leader, ..failed(code(&error)) })
+            Err(PartitionResponse { log_start, leader, ..failed(code(&error)) })
         }
     }
 }
@@ -496,9 +504,9 @@ fn encode(
     call: &Call,
     request: &FetchRequest,
     (code, session): (i16, i32),
-    partitions: Vec<(TopicKey, PartitionAnswer)>,
+    partitions: Vec<(TopicKey, PartitionResponse)>,
     throttled: Duration,
-) -> Answer {
+) -> EncodedResponse {
     // A session leaves out the partitions that are served and have no news.
     if code == NONE && session != 0 && partitions.is_empty() {
         call.connection.referrals.note_codes([NONE]);
@@ -513,7 +521,7 @@ fn encode(
         })
         .collect();
     let endpoints: Vec<Node> = endpoints.into_values().collect();
-    FetchAnswer {
+    FetchResponseFields {
         version: call.version,
         correlation: call.correlation(),
         throttle_ms: throttled.as_millis() as i32,

@@ -1,6 +1,6 @@
 //! ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
 //!
-//! Every sender is answered as a consumer. Followers use another protocol, and many programs leave the replica id at 0.
+//! Every sender is treated as a consumer. Followers use another protocol, and many programs leave the replica id at 0.
 
 use super::fetch::isolation_of;
 use super::repeats::merged;
@@ -28,7 +28,7 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
-use strandline_limits::Repeats;
+use strandline_limits::RepeatLimit;
 use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
 use strandline_record::{Isolation, Offset};
@@ -41,7 +41,7 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
     let tag = request.unknown_tagged_fields.get(&CONFIRM_TAG);
     let mut newest = None;
     let mut topics = Vec::with_capacity(request.topics.len());
-    let mut named = Repeats::default();
+    let mut named = RepeatLimit::default();
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         let tag = tag.filter(|_| replicas.is_ok());
@@ -104,7 +104,7 @@ async fn list_offset(
         Ok(replicas) => replicas,
         Err(error) => return blank.with_error_code(code(error)),
     };
-    // Epochs begin at 1 here and at 0 in Kafka, which therefore answers a sender that has left the field at 0.
+    // Epochs begin at 1 here and at 0 in Kafka, which therefore serves a sender that has left the field at 0.
     let epoch = epoch_of(asked.current_leader_epoch).filter(|epoch| epoch.0 > 0);
     match replicas.list_offset(asked.partition_index, timestamp, epoch, isolation).await {
         Ok(found) => {

@@ -1,30 +1,30 @@
-//! Names that a request repeats. Where the response for a name can be much larger than the name, the handler answers it
+//! Names that a request repeats. Where the response for a name can be much larger than the name, the handler serves it
 //! once, so that a small request cannot ask for many copies of a topic, a group or a configuration.
 //!
-//! Kafka answers some lists entry by entry, and a program may read the responses by position. Those lists are only
+//! Kafka serves some lists entry by entry, and a program may read the responses by position. Those lists are only
 //! [`bounded`].
 
 use crate::error::ServeError;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_limits::Repeats;
+use strandline_limits::RepeatLimit;
 
-/// Most repeated entries with which a whole list is still answered entry by entry.
+/// Most repeated entries with which a whole list is still served entry by entry.
 const TOLERATED: usize = 2;
 
 /// Most entries of a request that are tried, if each writes to the metadata log or the audit log.
 const CHANGES_MAX: usize = 10_000;
 
-/// The entries of such a request so far.
-pub struct Tried<K>(Repeats<K>, usize);
+/// Counts the entries of such a request, and their repetitions.
+pub struct EntryCounter<K>(RepeatLimit<K>, usize);
 
-impl<K> Default for Tried<K> {
+impl<K> Default for EntryCounter<K> {
     fn default() -> Self {
-        Tried(Repeats::default(), 0)
+        EntryCounter(RepeatLimit::default(), 0)
     }
 }
 
-impl<K: Ord> Tried<K> {
+impl<K: Ord> EntryCounter<K> {
     /// Counts an entry about `key`. The error reveals nothing, so it needs no permission.
     pub fn count(&mut self, key: K) -> Result<(), ServeError> {
         if self.1 == CHANGES_MAX {

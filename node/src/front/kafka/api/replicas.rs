@@ -33,7 +33,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_limits::Repeats;
+use strandline_limits::RepeatLimit;
 use strandline_metadata::AclOperation::{Describe, Read};
 use strandline_metadata::{Election, Image, Partition, Rejection};
 use strandline_record::{BrokerId, TopicPartition};
@@ -62,15 +62,15 @@ pub async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> ElectLe
         None => everything(&call.context().image()),
     };
     let mut response = ElectLeadersResponse::default();
-    let mut mentions = Repeats::default();
+    let mut mentions = RepeatLimit::default();
     for (topic, partitions) in wanted {
         let mut result = ReplicaElectionResult::default().with_topic(topic_name(&topic));
         for number in partitions {
             let (code, message) = elect(call, &topic, number, kind, &mut mentions).await;
             // If the request names no partitions, those that need no election are omitted.
             if named || code != ElectionNotNeeded.code() {
-                let answer = PartitionResult::default().with_partition_id(number).with_error_code(code);
-                result.partition_result.push(answer.with_error_message(message));
+                let election = PartitionResult::default().with_partition_id(number).with_error_code(code);
+                result.partition_result.push(election.with_error_message(message));
             }
         }
         response.replica_election_results.push(result);
@@ -83,7 +83,7 @@ async fn elect(
     topic: &str,
     number: i32,
     kind: Election,
-    mentions: &mut Repeats<TopicPartition>,
+    mentions: &mut RepeatLimit<TopicPartition>,
 ) -> (Code, Option<StrBytes>) {
     let image = call.context().image();
     let tp = match partition_of(&image, topic, number) {
@@ -134,7 +134,7 @@ pub async fn alter_reassignments(
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
     }
-    let mut mentions = Repeats::default();
+    let mut mentions = RepeatLimit::default();
     for topic in request.topics {
         let mut result = ReassignableTopicResponse::default().with_name(topic.name.clone());
         for partition in topic.partitions {
@@ -160,7 +160,7 @@ async fn reassign(
     number: i32,
     target: Option<&[kafka_protocol::messages::BrokerId]>,
     may_resize: bool,
-    mentions: &mut Repeats<TopicPartition>,
+    mentions: &mut RepeatLimit<TopicPartition>,
 ) -> (Code, Option<StrBytes>) {
     let image = call.context().image();
     let tp = match partition_of(&image, topic, number) {
@@ -257,7 +257,7 @@ fn ongoing(
 /// Describes this node's own replicas. Clients ask every broker for its own.
 pub fn describe_log_dirs(call: &Call, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     if let Err(error) = call.may(Describe, Resource::Cluster) {
-        // Versions before 3 have no error code; an empty response is Kafka's answer there.
+        // Versions before 3 have no error code; Kafka returns an empty response there.
         let code = if call.version >= 3 { code(&error) } else { NONE };
         return DescribeLogDirsResponse::default().with_error_code(code);
     }

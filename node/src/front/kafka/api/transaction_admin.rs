@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_core::group::GroupError;
 use strandline_core::group::consumer::compile_pattern;
-use strandline_limits::Repeats;
+use strandline_limits::RepeatLimit;
 use tokio::time::Instant;
 
 /// The states of a transaction in Kafka. The last two never occur here.
@@ -76,8 +76,8 @@ async fn matching(
     let context = call.context();
     let mut found = Vec::new();
     let image = context.image();
-    let now_ms = context.clock.wall_ms();
-    let is_old = |started_ms: i64| now_ms.saturating_sub(started_ms) > request.duration_filter;
+    let wall_ms = context.clock.wall_ms();
+    let is_old = |started_ms: i64| wall_ms.saturating_sub(started_ms) > request.duration_filter;
     for one in all {
         if image.coordinator(&one.id) == Some(context.id)
             && (states.is_empty() || states.contains(one.state.name()))
@@ -130,7 +130,7 @@ fn described(description: &TransactionDescription) -> describe_transactions_resp
 /// Serves `kafka-transactions abort`. Nodes send no markers to each other.
 pub async fn write_markers(call: &Call, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
     let deadline = Instant::now() + ABORT_DEADLINE;
-    let mut named = Repeats::default();
+    let mut named = RepeatLimit::default();
     let mut markers = Vec::with_capacity(request.markers.len());
     for marker in request
         .markers
@@ -146,7 +146,7 @@ async fn abort(
     call: &Call,
     marker: WritableTxnMarker,
     deadline: Instant,
-    named: &mut Repeats<strandline_record::TopicPartition>,
+    named: &mut RepeatLimit<strandline_record::TopicPartition>,
 ) -> WritableTxnMarkerResult {
     let abort = match call.begin_partition_abort(identity(marker.producer_id, marker.producer_epoch)) {
         // Only the producer knows whether its transaction is complete.

@@ -11,8 +11,8 @@
 use super::request::{AcknowledgementBatch, SessionRequest};
 use super::{Status, status};
 use crate::access::owner_of;
-use crate::front::kafka::late::ConnectionNumber;
-use crate::share::{Acquired, Shares};
+use crate::front::kafka::late_requests::ConnectionNumber;
+use crate::share::{AcquiredRange, Shares};
 use kafka_protocol::error::ResponseError::{
     InvalidRequest, InvalidShareSessionEpoch, ShareSessionLimitReached, ShareSessionNotFound,
 };
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
 use strandline_record::TopicPartition;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +37,7 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(5);
 /// Group and member.
 type Key = (Arc<str>, Arc<str>);
 
-/// The share sessions of this node. Locks are released under its mutex, so none of a newer session is.
+/// The share sessions of this node. Locks are released under its mutex, so that no lock of a newer session is released.
 pub struct ShareSessions {
     sessions: Mutex<BTreeMap<Key, Session>>,
     slots: FairTable,
@@ -67,7 +67,7 @@ impl Drop for Session {
 }
 
 /// A request's view of its session.
-pub(super) struct Turn {
+pub(super) struct SessionView {
     /// The partitions to fetch.
     pub partitions: Vec<TopicPartition>,
     /// Longest wait for records.
@@ -94,7 +94,7 @@ impl ShareSessions {
         request: &SessionRequest,
         connection: ConnectionNumber,
         shares: &Shares,
-    ) -> Result<Turn, Status> {
+    ) -> Result<SessionView, Status> {
         let key = (request.group.clone(), request.member.clone());
         let mut sessions = self.sessions.lock();
         if request.epoch == OPEN_EPOCH {
@@ -119,7 +119,7 @@ impl ShareSessions {
             // After a restart of this node, the client would drop its acknowledgements with the session.
             let mut named = request.partitions.iter().filter(|(_, batches)| !batches.is_empty());
             if named.any(|(tp, _)| shares.has_saved_lock(&request.group, &request.member, *tp)) {
-                return Ok(Turn {
+                return Ok(SessionView {
                     partitions: Vec::new(),
                     wait: request.wait,
                     ended: CancellationToken::new(),
@@ -127,9 +127,10 @@ impl ShareSessions {
             }
             return Err(status(ShareSessionNotFound, "the member has no share session here; open one"));
         };
-        let mut turn = Turn { partitions: Vec::new(), wait: request.wait, ended: session.ended.clone() };
+        let mut view =
+            SessionView { partitions: Vec::new(), wait: request.wait, ended: session.ended.clone() };
         if request.epoch == CLOSE_EPOCH {
-            return Ok(turn);
+            return Ok(view);
         }
         if request.epoch != session.next_epoch {
             let why =
@@ -155,14 +156,14 @@ impl ShareSessions {
         }
         session.partition_slots.resize(session.partitions.len());
         if request.max_records > 0 {
-            turn.partitions.extend(&session.partitions);
+            view.partitions.extend(&session.partitions);
         }
         let decided = request.partitions.values().flatten().map(AcknowledgementBatch::decided);
         session.undecided = decided.fold(session.undecided, u64::saturating_sub);
         if let Some(delivered_at) = session.delivered_at.filter(|_| session.undecided > 0) {
-            turn.wait = turn.wait.min(SHORTEST_WAIT.max(delivered_at.elapsed() / 2));
+            view.wait = view.wait.min(SHORTEST_WAIT.max(delivered_at.elapsed() / 2));
         }
-        Ok(turn)
+        Ok(view)
     }
 
     /// Checks that `owner` may open another session. If necessary, it drops the sessions without a connection.
@@ -189,7 +190,7 @@ impl ShareSessions {
     /// Records a refusal with the owner that holds most of `table`, and returns the status for the client.
     fn refuse(&self, table: &FairTable, group: &Arc<str>, why: &str) -> Status {
         let owner = table.largest_owner();
-        let affected = Affected::Group(group.clone());
+        let affected = AffectedClients::Group(group.clone());
         self.bottlenecks.refused(Bottleneck { limit: Limit::ShareSessions, owner, affected });
         status(ShareSessionLimitReached, why)
     }
@@ -216,7 +217,7 @@ impl ShareSessions {
     }
 
     /// Notes the records in the response to a request.
-    pub(super) fn delivered(&self, request: &SessionRequest, acquired: &[Acquired]) {
+    pub(super) fn delivered(&self, request: &SessionRequest, acquired: &[AcquiredRange]) {
         if let Some(session) = self.sessions.lock().get_mut(&(request.group.clone(), request.member.clone()))
         {
             session.undecided += acquired.iter().map(|run| run.last.0.abs_diff(run.first.0) + 1).sum::<u64>();
@@ -224,10 +225,10 @@ impl ShareSessions {
         }
     }
 
-    /// Ends the session of `turn`, unless it has ended already.
-    pub(super) fn close(&self, request: &SessionRequest, turn: &Turn, shares: &Arc<Shares>) {
+    /// Ends the session of `view`, unless it has ended already.
+    pub(super) fn close(&self, request: &SessionRequest, view: &SessionView, shares: &Arc<Shares>) {
         let mut sessions = self.sessions.lock();
-        if !turn.ended.is_cancelled() {
+        if !view.ended.is_cancelled() {
             sessions.remove(&(request.group.clone(), request.member.clone()));
             shares.release_member(&request.group, &request.member);
         }

@@ -1,4 +1,4 @@
-//! Counts what a node would build from a request, before the request is decoded. Pure.
+//! Estimates the memory that a node would need for a request, before the request is decoded. Pure.
 //!
 //! An element of a list may take one byte on the wire, and hundreds in memory and in the response. A handler may also
 //! copy a name for each element next to it or below it, such as a topic's name for each of its partitions.
@@ -18,7 +18,7 @@ const COSTLY_BYTES: usize = 1 << 20;
 
 /// The limit that a request exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Excess {
+pub enum ExceededLimit {
     Elements,
     /// One text is longer than its protocol allows.
     Text {
@@ -28,13 +28,17 @@ pub enum Excess {
     RepeatedNames,
 }
 
-impl fmt::Display for Excess {
+impl fmt::Display for ExceededLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Excess::Elements => write!(f, "the request has more than {ELEMENTS_MAX} elements; split it"),
-            Excess::Text { max } => write!(f, "a text in the request has more than {max} bytes"),
-            Excess::Texts => write!(f, "the request has more than {TEXT_BYTES_MAX} bytes of text; split it"),
-            Excess::RepeatedNames => write!(
+            ExceededLimit::Elements => {
+                write!(f, "the request has more than {ELEMENTS_MAX} elements; split it")
+            }
+            ExceededLimit::Text { max } => write!(f, "a text in the request has more than {max} bytes"),
+            ExceededLimit::Texts => {
+                write!(f, "the request has more than {TEXT_BYTES_MAX} bytes of text; split it")
+            }
+            ExceededLimit::RepeatedNames => write!(
                 f,
                 "the names in the request have more than {REPEATED_BYTES_MAX} bytes if they are repeated for each \
                  element that they apply to; split it"
@@ -43,11 +47,11 @@ impl fmt::Display for Excess {
     }
 }
 
-impl std::error::Error for Excess {}
+impl std::error::Error for ExceededLimit {}
 
 /// The counts of one request. Its methods fail as soon as a limit is exceeded.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct RequestCost {
     elements: usize,
     text_bytes: usize,
     repeated_bytes: usize,
@@ -61,18 +65,18 @@ pub struct Scope {
     elements_before: usize,
 }
 
-impl Tally {
-    pub fn elements(&mut self, count: usize) -> Result<(), Excess> {
-        add(&mut self.elements, count, ELEMENTS_MAX, Excess::Elements)
+impl RequestCost {
+    pub fn elements(&mut self, count: usize) -> Result<(), ExceededLimit> {
+        add(&mut self.elements, count, ELEMENTS_MAX, ExceededLimit::Elements)
     }
 
     /// Counts a text that stands for itself, such as an element of a list.
-    pub fn text(&mut self, bytes: usize) -> Result<(), Excess> {
-        add(&mut self.text_bytes, bytes, TEXT_BYTES_MAX, Excess::Texts)
+    pub fn text(&mut self, bytes: usize) -> Result<(), ExceededLimit> {
+        add(&mut self.text_bytes, bytes, TEXT_BYTES_MAX, ExceededLimit::Texts)
     }
 
     /// Counts a text that applies to all elements within the current structure.
-    pub fn name(&mut self, bytes: usize) -> Result<(), Excess> {
+    pub fn name(&mut self, bytes: usize) -> Result<(), ExceededLimit> {
         self.text(bytes)?;
         self.scope.name_bytes += bytes;
         Ok(())
@@ -83,20 +87,21 @@ impl Tally {
         std::mem::replace(&mut self.scope, Scope { name_bytes: 0, elements_before: self.elements })
     }
 
-    pub fn leave(&mut self, outer: Scope) -> Result<(), Excess> {
+    pub fn leave(&mut self, outer: Scope) -> Result<(), ExceededLimit> {
         let Scope { name_bytes, elements_before } = std::mem::replace(&mut self.scope, outer);
         let bytes = name_bytes.saturating_mul(self.elements - elements_before);
-        add(&mut self.repeated_bytes, bytes, REPEATED_BYTES_MAX, Excess::RepeatedNames)
+        add(&mut self.repeated_bytes, bytes, REPEATED_BYTES_MAX, ExceededLimit::RepeatedNames)
     }
 
-    /// The estimated memory for serving the request, if it is so much that the work belongs [aside](crate::aside).
+    /// The estimated memory for serving the request, if it is so much that the work must be
+    /// [offloaded](crate::offload).
     pub fn costly_bytes(&self) -> Option<usize> {
         let bytes = self.elements * ELEMENT_BYTES + self.text_bytes + self.repeated_bytes;
         (bytes > COSTLY_BYTES).then_some(bytes)
     }
 
     /// Counts the members and elements of JSON, which need not be valid.
-    pub fn json(&mut self, json: &[u8]) -> Result<(), Excess> {
+    pub fn json(&mut self, json: &[u8]) -> Result<(), ExceededLimit> {
         let mut is_quoted = false;
         let mut is_escaped = false;
         for byte in json {
@@ -112,7 +117,7 @@ impl Tally {
     }
 }
 
-fn add(sum: &mut usize, more: usize, max: usize, excess: Excess) -> Result<(), Excess> {
+fn add(sum: &mut usize, more: usize, max: usize, excess: ExceededLimit) -> Result<(), ExceededLimit> {
     *sum = sum.checked_add(more).filter(|sum| *sum <= max).ok_or(excess)?;
     Ok(())
 }
@@ -124,25 +129,25 @@ mod tests {
     #[test]
     fn a_name_counts_for_the_elements_of_its_own_structure() {
         let topics = |count: usize, name: usize, partitions: usize| {
-            let mut tally = Tally::default();
+            let mut cost = RequestCost::default();
             (0..count).try_for_each(|_| {
-                let outer = tally.enter();
-                tally.elements(partitions)?;
-                tally.name(name)?;
-                tally.leave(outer)
+                let outer = cost.enter();
+                cost.elements(partitions)?;
+                cost.name(name)?;
+                cost.leave(outer)
             })
         };
         assert_eq!(topics(1, 249, 100_000), Ok(()));
         assert_eq!(topics(50_000, 249, 2), Ok(()));
-        assert_eq!(topics(1, 30_000, 2_000), Err(Excess::RepeatedNames));
-        assert_eq!(topics(1_000, 30_000, 0), Err(Excess::Texts));
-        assert_eq!(topics(3, 1, 100_000), Err(Excess::Elements));
+        assert_eq!(topics(1, 30_000, 2_000), Err(ExceededLimit::RepeatedNames));
+        assert_eq!(topics(1_000, 30_000, 0), Err(ExceededLimit::Texts));
+        assert_eq!(topics(3, 1, 100_000), Err(ExceededLimit::Elements));
     }
 
     #[test]
     fn strings_of_json_have_no_elements() {
-        let mut tally = Tally::default();
-        tally.json(br#"{"a":[1,2,"\",,[{"],"b":"\\"}"#).unwrap();
-        assert_eq!(tally.elements, 5);
+        let mut cost = RequestCost::default();
+        cost.json(br#"{"a":[1,2,"\",,[{"],"b":"\\"}"#).unwrap();
+        assert_eq!(cost.elements, 5);
     }
 }

@@ -2,7 +2,7 @@
 //! other clients, Raft and replication.
 //!
 //! Invariants: only a few threads of the process do such work at once, and the other requests wait as futures, in
-//! order; work that waits for the cluster holds no turn; a runtime without workers, such as the simulation's, gets no
+//! order; work that waits for the cluster holds no permit; a runtime without workers, such as the simulation's, gets no
 //! thread.
 //!
 //! The work runs under `block_in_place`, on half as many threads as there are workers, and at least two. A thread pool
@@ -17,44 +17,44 @@ use std::task::Poll;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
-/// The fewest turns. With one, a single slow request would hold up all others.
-const MIN_TURNS: usize = 2;
+/// Minimum number of permits. With one, a single slow request would hold up all others.
+const MIN_PERMITS: usize = 2;
 
-/// The state of the future that a thread is polling.
+/// Whether the future that a thread is polling is offloaded, or may be.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum PollState {
     Worker,
     /// Within [`on_demand`].
     Movable,
     /// Within [`on_demand`], and [`begin`] was called.
     Moving,
-    Aside,
+    Offloaded,
 }
 
 thread_local! {
-    static PLACE: Cell<Place> = const { Cell::new(Place::Worker) };
+    static POLL_STATE: Cell<PollState> = const { Cell::new(PollState::Worker) };
 }
 
-/// Calls `poll` in `place`, and also returns the place after it.
-fn within<T>(place: Place, poll: impl FnOnce() -> T) -> (T, Place) {
-    /// Restores the place, also after a panic.
-    struct Restore(Place);
+/// Calls `poll` in `state`, and also returns the state after it.
+fn within<T>(state: PollState, poll: impl FnOnce() -> T) -> (T, PollState) {
+    /// Restores the state, also after a panic.
+    struct Restore(PollState);
     impl Drop for Restore {
         fn drop(&mut self) {
-            PLACE.set(self.0);
+            POLL_STATE.set(self.0);
         }
     }
-    let _restore = Restore(PLACE.replace(place));
-    (poll(), PLACE.get())
+    let _restore = Restore(POLL_STATE.replace(state));
+    (poll(), POLL_STATE.get())
 }
 
 /// Runs a request on the worker until it calls [`begin`], and the rest of it as [`run`] does.
 pub async fn on_demand<T>(mut work: impl Future<Output = T> + Unpin) -> T {
-    if PLACE.get() == Place::Aside {
+    if POLL_STATE.get() == PollState::Offloaded {
         return work.await;
     }
-    let watched = poll_fn(|cx| match within(Place::Movable, || Pin::new(&mut work).poll(cx)) {
-        (Poll::Pending, Place::Moving) => Poll::Ready(None),
+    let watched = poll_fn(|cx| match within(PollState::Movable, || Pin::new(&mut work).poll(cx)) {
+        (Poll::Pending, PollState::Moving) => Poll::Ready(None),
         (polled, _) => polled.map(Some),
     });
     if let Some(done) = watched.await {
@@ -65,8 +65,8 @@ pub async fn on_demand<T>(mut work: impl Future<Output = T> + Unpin) -> T {
 
 /// Declares the rest of the current request costly. Does nothing outside of [`on_demand`].
 pub async fn begin() {
-    if matches!(PLACE.get(), Place::Movable | Place::Moving) {
-        PLACE.set(Place::Moving);
+    if matches!(POLL_STATE.get(), PollState::Movable | PollState::Moving) {
+        POLL_STATE.set(PollState::Moving);
         // A combinator in between may poll only futures that were woken.
         poll_fn(|cx| {
             cx.waker().wake_by_ref();
@@ -85,16 +85,17 @@ pub async fn run_if<T>(is_costly: bool, work: impl Future<Output = T>) -> T {
 /// Runs `work`, which may compute for long between its waits, without holding up other tasks. The rest of the
 /// caller's task pauses meanwhile.
 pub async fn run<T>(work: impl Future<Output = T>) -> T {
-    static TURNS: OnceLock<Semaphore> = OnceLock::new();
+    static PERMITS: OnceLock<Semaphore> = OnceLock::new();
     let runtime = Handle::current();
     if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
         return work.await;
     }
-    let turns = TURNS.get_or_init(|| Semaphore::new((runtime.metrics().num_workers() / 2).max(MIN_TURNS)));
-    in_turns(turns, work).await
+    let permits =
+        PERMITS.get_or_init(|| Semaphore::new((runtime.metrics().num_workers() / 2).max(MIN_PERMITS)));
+    with_permit(permits, work).await
 }
 
-/// Calls `work` while another thread takes over this worker's tasks. It takes no turn, so the caller must bound the
+/// Calls `work` while another thread takes over this worker's tasks. It takes no permit, so the caller must bound the
 /// number of such calls.
 pub fn block(work: &mut dyn FnMut()) {
     match Handle::current().runtime_flavor() {
@@ -103,26 +104,28 @@ pub fn block(work: &mut dyn FnMut()) {
     }
 }
 
-async fn in_turns<T>(turns: &Semaphore, work: impl Future<Output = T>) -> T {
+async fn with_permit<T>(permits: &Semaphore, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     loop {
-        let mut acquiring = Box::pin(turns.acquire());
-        // Work within other work shares its turn. Two that each waited for a second one would wait for each other.
-        let turn = poll_fn(|cx| match PLACE.get() {
-            Place::Aside => Poll::Ready(None),
+        let mut acquiring = Box::pin(permits.acquire());
+        // Work within other work shares its permit. Two that each waited for a second one would wait for each other.
+        let permit = poll_fn(|cx| match POLL_STATE.get() {
+            PollState::Offloaded => Poll::Ready(None),
             _ => acquiring.as_mut().poll(cx).map(Result::ok),
         })
         .await;
         drop(acquiring);
-        if turn.is_none() {
+        if permit.is_none() {
             return work.await;
         }
         // Another thread takes over this worker's tasks.
         let polled = poll_fn(|cx| {
-            Poll::Ready(tokio::task::block_in_place(|| within(Place::Aside, || work.as_mut().poll(cx)).0))
+            Poll::Ready(tokio::task::block_in_place(|| {
+                within(PollState::Offloaded, || work.as_mut().poll(cx)).0
+            }))
         })
         .await;
-        drop(turn);
+        drop(permit);
         if let Poll::Ready(done) = polled {
             return done;
         }
@@ -157,28 +160,28 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn work_needs_a_turn_while_it_computes_and_none_while_it_waits() {
-        let turns = Semaphore::new(1);
-        let (response, answered) = oneshot::channel();
-        let mut work = pin!(in_turns(&turns, async { (answered.await, turns.available_permits()) }));
+    async fn work_needs_a_permit_while_it_computes_and_none_while_it_waits() {
+        let permits = Semaphore::new(1);
+        let (sender, receiver) = oneshot::channel();
+        let mut work = pin!(with_permit(&permits, async { (receiver.await, permits.available_permits()) }));
         assert!(work.as_mut().now_or_never().is_none());
-        let other = turns.try_acquire().unwrap();
-        response.send(7).unwrap();
+        let other = permits.try_acquire().unwrap();
+        sender.send(7).unwrap();
         assert!(work.as_mut().now_or_never().is_none());
         drop(other);
         assert_eq!(work.await, (Ok(7), 0));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_request_moves_when_it_asks_and_needs_no_second_turn() {
+    async fn a_request_moves_when_it_asks_and_needs_no_second_permit() {
         let request = pin!(async {
-            assert!(PLACE.get() == Place::Movable);
+            assert!(POLL_STATE.get() == PollState::Movable);
             begin().await;
-            in_turns(&Semaphore::new(0), async { PLACE.get() }).await
+            with_permit(&Semaphore::new(0), async { POLL_STATE.get() }).await
         });
-        assert!(on_demand(request).await == Place::Aside);
+        assert!(on_demand(request).await == PollState::Offloaded);
         begin().await;
-        assert!(PLACE.get() == Place::Worker);
+        assert!(POLL_STATE.get() == PollState::Worker);
     }
 
     #[tokio::test]

@@ -106,15 +106,15 @@ struct Inputs {
     is_strict: bool,
 }
 
-/// The inputs of all operations by path and method, collected for the first request with a query.
-pub(super) struct Declared {
+/// The declared inputs of all operations by path and method, collected for the first request with a query.
+pub(super) struct DeclaredInputs {
     extensions: Vec<Arc<dyn GatewayExtension>>,
     inputs: OnceLock<BTreeMap<String, BTreeMap<String, Inputs>>>,
 }
 
-impl Declared {
-    pub fn new(extensions: Vec<Arc<dyn GatewayExtension>>) -> Arc<Declared> {
-        Arc::new(Declared { extensions, inputs: OnceLock::new() })
+impl DeclaredInputs {
+    pub fn new(extensions: Vec<Arc<dyn GatewayExtension>>) -> Arc<DeclaredInputs> {
+        Arc::new(DeclaredInputs { extensions, inputs: OnceLock::new() })
     }
 
     fn find(&self, path: &str, method: &str) -> Option<&Inputs> {
@@ -203,7 +203,11 @@ fn letters(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-pub(super) async fn checked(State(declared): State<Arc<Declared>>, request: Request, next: Next) -> Response {
+pub(super) async fn checked(
+    State(declared): State<Arc<DeclaredInputs>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let ignored = match declared.check(&request) {
         Ok(ignored) => ignored,
         Err(problem) => return registry::refusal(problem, request.uri().path(), request.headers()),

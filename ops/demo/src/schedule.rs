@@ -10,9 +10,9 @@
 
 use std::time::Duration;
 
-/// Number of members of `demo.orders`, in steps of [`ROSTER_STEP`].
-const ROSTER: [usize; 4] = [3, 4, 3, 2];
-const ROSTER_STEP: Duration = Duration::from_secs(20);
+/// Number of members of `demo.orders`, in steps of [`MEMBER_COUNT_STEP`].
+const MEMBER_COUNTS: [usize; 4] = [3, 4, 3, 2];
+const MEMBER_COUNT_STEP: Duration = Duration::from_secs(20);
 
 /// `demo.notifications` is slow between these two times of each cycle.
 const SLOW_CYCLE: Duration = Duration::from_secs(40);
@@ -28,8 +28,8 @@ const REPLAY_AT: Duration = Duration::from_secs(30);
 
 /// Target number of members of `demo.orders`.
 pub(super) fn orders_members(elapsed: Duration) -> usize {
-    let step = elapsed.as_secs() / ROSTER_STEP.as_secs();
-    ROSTER[step as usize % ROSTER.len()]
+    let step = elapsed.as_secs() / MEMBER_COUNT_STEP.as_secs();
+    MEMBER_COUNTS[step as usize % MEMBER_COUNTS.len()]
 }
 
 /// Payments per second that `demo.notifications` handles; `None` while it is not slow.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// The records of one group.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct ReadTracker {
     partitions: BTreeMap<i32, Reader>,
     read: u64,
     repeated: u64,
@@ -24,7 +24,7 @@ struct Reader {
     at: i64,
 }
 
-impl Ledger {
+impl ReadTracker {
     /// Counts a record. Returns true if it was not read before.
     pub(super) fn take(&mut self, partition: i32, offset: i64) -> bool {
         let reader = self.partitions.entry(partition).or_default();
@@ -67,24 +67,24 @@ mod tests {
 
     #[test]
     fn repeated_records_are_recognised() {
-        let mut ledger = Ledger::default();
+        let mut tracker = ReadTracker::default();
         let new: Vec<bool> =
-            [(0, 5), (0, 6), (1, 0), (0, 5), (0, 6), (0, 9)].map(|(p, o)| ledger.take(p, o)).into();
+            [(0, 5), (0, 6), (1, 0), (0, 5), (0, 6), (0, 9)].map(|(p, o)| tracker.take(p, o)).into();
         assert_eq!(new, [true, true, true, false, false, true]);
-        assert_eq!((ledger.read(), ledger.repeated()), (6, 2));
+        assert_eq!((tracker.read(), tracker.repeated()), (6, 2));
     }
 
     #[test]
     fn lag_grows_when_the_reader_goes_back() {
-        let mut ledger = Ledger::default();
+        let mut tracker = ReadTracker::default();
         let ends = BTreeMap::from([(0, 100), (1, 50), (2, 10)]);
-        assert_eq!(ledger.lag(&ends, &BTreeMap::from([(1, 50)])), 110);
-        ledger.take(0, 89);
-        assert_eq!(ledger.lag(&ends, &BTreeMap::from([(0, 0), (1, 45)])), 10 + 5 + 10);
-        ledger.take(0, 19);
-        assert_eq!(ledger.lag(&BTreeMap::from([(0, 100)]), &BTreeMap::new()), 80);
+        assert_eq!(tracker.lag(&ends, &BTreeMap::from([(1, 50)])), 110);
+        tracker.take(0, 89);
+        assert_eq!(tracker.lag(&ends, &BTreeMap::from([(0, 0), (1, 45)])), 10 + 5 + 10);
+        tracker.take(0, 19);
+        assert_eq!(tracker.lag(&BTreeMap::from([(0, 100)]), &BTreeMap::new()), 80);
         // The end offset is older than the read position.
-        ledger.take(0, 100);
-        assert_eq!(ledger.lag(&BTreeMap::from([(0, 100)]), &BTreeMap::new()), 0);
+        tracker.take(0, 100);
+        assert_eq!(tracker.lag(&BTreeMap::from([(0, 100)]), &BTreeMap::new()), 0);
     }
 }
