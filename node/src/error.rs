@@ -93,7 +93,7 @@ pub enum ServeError {
     InvalidRecords(Vec<InvalidRecord>),
     #[error("{0}")]
     OutOfOrderSequence(String),
-    /// The batch may have overtaken an earlier one. It is taken when it comes again, unless an earlier one comes first.
+    /// The batch may have overtaken an earlier one. A retry is accepted, unless an earlier batch arrives first.
     #[error(
         "the partition has no batch of producer {producer} before sequence {sequence}; nothing was appended, send \
          the oldest unacknowledged batch again"
@@ -272,7 +272,7 @@ pub enum RunError {
     WrongDirectory(String),
     /// Another process runs as this node.
     #[error("{0}")]
-    Twin(Box<Twin>),
+    IdentityConflict(Box<IdentityConflict>),
     #[error("the cluster did not accept this node: {0}")]
     JoinRefused(String),
     #[error("this data directory belongs to cluster {found}, but cluster.id is {wanted}")]
@@ -295,16 +295,16 @@ fn in_use_hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Place of a process, for messages.
+/// The host and address of a process, for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct ProcessLocation {
     /// Name of the machine; empty if unknown.
     pub host: String,
     /// Address of the peer listener.
     pub address: String,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ProcessLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.as_str() {
             "" => f.write_str(&self.address),
@@ -313,9 +313,9 @@ impl fmt::Display for Place {
     }
 }
 
-/// Relation of another process with this node's identity to this one.
+/// The way in which another process with this node's identity conflicts with this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum ConflictKind {
     /// It was running when this process started.
     Runs,
     /// It has run elsewhere since this copy of the data directory was made, and may have the only copy of records.
@@ -324,35 +324,35 @@ pub enum Claim {
     TookOver,
 }
 
-/// Two processes with the identity of one node. The one that this is reported to ends.
+/// Two processes with the identity of one node. The process that gets this error ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Twin {
+pub struct IdentityConflict {
     pub id: BrokerId,
-    pub claim: Claim,
-    pub other: Place,
-    pub own: Place,
+    pub kind: ConflictKind,
+    pub other: ProcessLocation,
+    pub own: ProcessLocation,
     pub data_dir: String,
 }
 
-impl fmt::Display for Twin {
+impl fmt::Display for IdentityConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Twin { id, claim, other, own, data_dir } = self;
-        match claim {
-            Claim::Runs => write!(
+        let IdentityConflict { id, kind, other, own, data_dir } = self;
+        match kind {
+            ConflictKind::Runs => write!(
                 f,
                 "node {id} already runs on {other}. The data directory {data_dir} on {own} is a copy of that \
                  node's, so this process ends. To move the node here, stop the other process, copy its data \
                  directory again, and start it here. To add a node, use a new --node-id, an empty data \
                  directory and --join"
             ),
-            Claim::RanLater => write!(
+            ConflictKind::RanLater => write!(
                 f,
                 "node {id} has moved to {other}. The data directory {data_dir} on {own} is an older copy, \
                  which lacks the newer records of partitions with one replica, so this process ends. Start the node \
                  on {other}. If that machine is lost, remove the file `runs` in {data_dir} and start this node \
                  again: it continues without those records"
             ),
-            Claim::TookOver => write!(
+            ConflictKind::TookOver => write!(
                 f,
                 "node {id} was started on {other} and has taken the place of this process on {own}, which \
                  ends. The data directory {data_dir} is the older copy now. Do not start it again: if the \
@@ -378,11 +378,13 @@ mod tests {
 
     #[test]
     fn a_message_names_both_processes_and_says_what_to_do() {
-        let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
-        for claim in [Claim::Runs, Claim::RanLater, Claim::TookOver] {
+        let place =
+            |host: &str, address: &str| ProcessLocation { host: host.into(), address: address.into() };
+        for kind in [ConflictKind::Runs, ConflictKind::RanLater, ConflictKind::TookOver] {
             let other = place("alpha", "10.0.0.1:7170");
             let own = place("beta", "10.0.0.9:7170");
-            let text = Twin { id: BrokerId(2), claim, other, own, data_dir: "/data".into() }.to_string();
+            let text =
+                IdentityConflict { id: BrokerId(2), kind, other, own, data_dir: "/data".into() }.to_string();
             for part in ["node 2", "host alpha (10.0.0.1:7170)", "host beta (10.0.0.9:7170)", "/data"] {
                 assert!(text.contains(part), "{part} in {text}");
             }

@@ -1,6 +1,6 @@
 //! Conversations with the Kafka listener that have caused problems in other implementations.
 
-use crate::common::strangers::request_frame;
+use crate::common::fuzz_client::request_frame;
 use crate::common::wire::{Wire, batch, built};
 use crate::common::{cluster, on_one_node};
 use crate::kafka_share::split_lock;
@@ -17,13 +17,13 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Request};
 use strandline_kafka::frame;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
-use strandline_node::fuzzing::{SERVED, request_body};
+use strandline_node::fuzzing::{SUPPORTED_APIS, request_body};
 use strandline_record::{BatchHeader, Compression};
 use strandline_testbed::{block_on, net};
 use tokio::io::AsyncWriteExt;
 
 #[test]
-fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connection_goes_on() {
+fn an_unknown_version_of_api_versions_gets_a_response_in_version_0_and_the_connection_goes_on() {
     on_one_node(async |node| {
         let mut wire = Wire::connect(node).await;
         let mut bytes = vec![0, 0, 0, 12, 0, 18, 0, 99, 0, 0, 0, 5, 0xff, 0xff];
@@ -464,7 +464,7 @@ fn a_client_over_its_quota_is_throttled() {
 }
 
 #[test]
-fn auxiliary_requests_of_kafkas_tools_are_answered() {
+fn auxiliary_requests_of_kafkas_tools_are_served() {
     use describe_quorum_request::{PartitionData, TopicData};
     use update_features_request::FeatureUpdateKey;
     on_one_node(async |node| {
@@ -513,7 +513,7 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
 
 /// A copy of the name for each partition would take minutes, and block a thread of the node.
 #[test]
-fn a_long_topic_name_with_many_partitions_is_answered_or_refused_in_time() {
+fn a_long_topic_name_with_many_partitions_is_served_or_refused_in_time() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         let name = topic_name(&"x".repeat(249));
@@ -600,12 +600,12 @@ fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
 
 /// Sends the smallest body of each request. Whatever the handler returns must encode and decode in that version.
 #[test]
-fn every_request_is_answered_in_every_version() {
+fn every_request_gets_a_response_in_every_version() {
     // The smallest Produce has `acks=0` and gets no response. The SASL requests need a secured node.
     let skipped = [ApiKey::Produce, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
     on_one_node(async |node| {
         Wire::introduced(node).await.create_topic("t", 2, &[]).await;
-        for served in SERVED.iter().filter(|served| !skipped.contains(&served.key)) {
+        for served in SUPPORTED_APIS.iter().filter(|served| !skipped.contains(&served.key)) {
             for version in served.min..=served.max {
                 let request = request_frame(served, version, &request_body(served, version, |_| 0));
                 let mut wire = Wire::introduced(node).await;

@@ -1,6 +1,6 @@
-//! ShareFetch and ShareAcknowledge: sessions, acknowledgements, leaders, rights and quotas.
+//! ShareFetch and ShareAcknowledge: sessions, acknowledgements, leaders, permissions and quotas.
 
-use crate::common::strangers::request_frame;
+use crate::common::fuzz_client::request_frame;
 use crate::common::wire::{Wire, batch};
 use crate::common::{client, on_one_node, sdk, steady_cluster};
 use crate::kafka_share_groups::{beat, configure, coordinator, group, start_and_lag};
@@ -17,7 +17,7 @@ use strandline_kafka::acl::{ALLOW, DENY, GROUP, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::frame;
 use strandline_kafka::requests::{create_topic, metadata_of, produce, text};
 use strandline_metrics::{Format, Page, Source};
-use strandline_node::fuzzing::SERVED;
+use strandline_node::fuzzing::SUPPORTED_APIS;
 use strandline_testbed::block_on;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ pub async fn ask_newer<Q: Request>(wire: &mut Wire, request: &Q, at: usize, fiel
     let mut body = Vec::new();
     request.encode(&mut body, Q::VERSIONS.max).unwrap();
     body.splice(at..at, fields.iter().copied());
-    let served = SERVED.iter().find(|served| served.key as i16 == Q::KEY).unwrap();
+    let served = SUPPORTED_APIS.iter().find(|served| served.key as i16 == Q::KEY).unwrap();
     wire.stream.write_all(&request_frame(served, Q::VERSIONS.max + 1, &body)).await.unwrap();
     wire.frame().await.unwrap()
 }
@@ -395,7 +395,7 @@ fn a_follower_names_the_leader_and_a_new_leader_delivers_only_unfinished_records
 }
 
 #[test]
-fn every_fetch_and_acknowledgement_needs_the_right_to_read_group_and_topic() {
+fn every_fetch_and_acknowledgement_needs_permission_to_read_group_and_topic() {
     on_a_secured_node(
         |_| {},
         async |node| {

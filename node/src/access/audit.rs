@@ -9,15 +9,15 @@
 //! | `request` | name of the request: `CreateAcls`, `PutUser`, `DELETE /v1/topics/{topic}` |
 //! | `operation` | Kafka's name of the operation: `Read`, `Create`, …, or `Login` |
 //! | `resource`, `name` | `Topic` and its name, `Cluster` and `kafka-cluster`, … |
-//! | `change` | the user, rule or setting that was changed, or the topic that a right on the cluster allowed to create, or the transaction to abort |
+//! | `change` | the user, rule or setting that was changed, or the topic that a permission on the cluster allowed to create, or the transaction to abort |
 //! | `allowed` | `true` or `false` |
 //! | `reason` | why a login failed |
-//! | `repeated` | how often the same was decided since the last line about it |
+//! | `repeated` | how often the decision was repeated since its last line |
 //!
 //! The time is that of the log line. The same decision is written again after [`AGAIN_MS`] at the earliest,
-//! so that a client that tries forever does not fill the log.
+//! so that a client that retries forever does not fill the log.
 
-use super::{Door, Identity, LoginError, Resource};
+use super::{Identity, LoginError, Protocol, Resource};
 use crate::config::AuditLog;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -32,18 +32,18 @@ const MAX_REMEMBERED: usize = 10_000;
 /// and topics that exist are shorter.
 const MAX_TEXT: usize = 1100;
 
-/// Details of a client's request, beyond the operation and its resource.
+/// Details of a client's request for the audit log, beyond the operation and its resource.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Asked<'a> {
+pub struct RequestDetails<'a> {
     /// Name of the request.
     pub request: &'a str,
     /// The change, if the resource does not say so.
     pub change: &'a str,
 }
 
-impl<'a> Asked<'a> {
-    pub fn by(request: &'a str) -> Self {
-        Asked { request, change: "" }
+impl<'a> RequestDetails<'a> {
+    pub fn named(request: &'a str) -> Self {
+        RequestDetails { request, change: "" }
     }
 }
 
@@ -51,7 +51,7 @@ impl<'a> Asked<'a> {
 struct Decision {
     principal: Arc<str>,
     host: Arc<str>,
-    door: Door,
+    protocol: Protocol,
     gateway: Option<Arc<str>>,
     request: Box<str>,
     change: Box<str>,
@@ -77,14 +77,14 @@ fn cut_shared(text: &Arc<str>) -> Arc<str> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Written {
+struct LastLine {
     at_ms: u64,
     repeated: u64,
 }
 
 #[derive(Debug, Default)]
-struct Remembered {
-    decisions: BTreeMap<Decision, Written>,
+struct RecentDecisions {
+    decisions: BTreeMap<Decision, LastLine>,
     /// Decisions that were neither written nor remembered.
     uncounted: u64,
 }
@@ -92,7 +92,7 @@ struct Remembered {
 #[derive(Debug)]
 pub struct Audit {
     wanted: AuditLog,
-    remembered: Mutex<Remembered>,
+    remembered: Mutex<RecentDecisions>,
 }
 
 /// Whether an operation changes the cluster, other than by records.
@@ -148,7 +148,7 @@ fn write(decision: &Decision, repeated: u64) {
     let Decision {
         principal,
         host,
-        door,
+        protocol,
         gateway,
         request,
         change,
@@ -173,7 +173,7 @@ fn write(decision: &Decision, repeated: u64) {
         target: "audit",
         principal = %principal.escape_debug(),
         host = %host.escape_debug(),
-        door = door.name(),
+        door = protocol.name(),
         request,
         %operation,
         resource = ?resource,
@@ -196,7 +196,7 @@ impl Audit {
     pub fn decided(
         &self,
         who: &Identity,
-        asked: Asked<'_>,
+        details: RequestDetails<'_>,
         operation: AclOperation,
         resource: Resource<'_>,
         allowed: bool,
@@ -213,18 +213,18 @@ impl Audit {
         let decision = Decision {
             principal: cut_shared(&who.principal),
             host: cut_shared(&who.host),
-            door: who.door,
+            protocol: who.protocol,
             gateway: who.gateway.as_ref().map(|gateway| cut_shared(&gateway.identity.principal)),
-            request: cut(who.gateway.as_ref().map_or(asked.request, |gateway| gateway.request.as_str()))
+            request: cut(who.gateway.as_ref().map_or(details.request, |gateway| gateway.request.as_str()))
                 .into(),
-            change: cut(asked.change).into(),
+            change: cut(details.change).into(),
             operation: Some(operation),
             resource: resource.kind(),
             name: cut(resource.name()).into(),
             allowed,
             reason: Box::default(),
         };
-        // A change is worth its line each time.
+        // Every change is logged, even a repeated one.
         let always = allowed && is_change(operation);
         self.record(decision, always, now_ms);
     }
@@ -240,8 +240,8 @@ impl Audit {
             _ => (AclOperation::Alter, Resource::Cluster),
         };
         for change in changes(command) {
-            let asked = Asked { request, change: &change };
-            self.decided(who, asked, operation, resource, true, now_ms);
+            let details = RequestDetails { request, change: &change };
+            self.decided(who, details, operation, resource, true, now_ms);
         }
     }
 
@@ -253,7 +253,7 @@ impl Audit {
         let decision = Decision {
             principal: cut_shared(&who.principal),
             host: cut_shared(&who.host),
-            door: who.door,
+            protocol: who.protocol,
             gateway: None,
             request: Box::default(),
             change: Box::default(),
@@ -272,15 +272,15 @@ impl Audit {
         }
         {
             let mut remembered = self.remembered.lock();
-            if let Some(written) = remembered.decisions.get_mut(&decision) {
-                written.repeated += 1;
+            if let Some(last_line) = remembered.decisions.get_mut(&decision) {
+                last_line.repeated += 1;
                 return;
             }
             if remembered.decisions.len() >= MAX_REMEMBERED {
                 remembered.uncounted += 1;
                 return;
             }
-            remembered.decisions.insert(decision.clone(), Written { at_ms: now_ms, repeated: 0 });
+            remembered.decisions.insert(decision.clone(), LastLine { at_ms: now_ms, repeated: 0 });
         }
         write(&decision, 0);
     }
@@ -290,15 +290,15 @@ impl Audit {
         let (repeated, uncounted) = {
             let mut remembered = self.remembered.lock();
             let mut repeated = Vec::new();
-            remembered.decisions.retain(|decision, written| {
-                if now_ms.saturating_sub(written.at_ms) < AGAIN_MS {
+            remembered.decisions.retain(|decision, last_line| {
+                if now_ms.saturating_sub(last_line.at_ms) < AGAIN_MS {
                     return true;
                 }
-                if written.repeated > 0 {
-                    repeated.push((decision.clone(), written.repeated));
+                if last_line.repeated > 0 {
+                    repeated.push((decision.clone(), last_line.repeated));
                 }
-                let goes_on = written.repeated > 0;
-                *written = Written { at_ms: now_ms, repeated: 0 };
+                let goes_on = last_line.repeated > 0;
+                *last_line = LastLine { at_ms: now_ms, repeated: 0 };
                 goes_on
             });
             (repeated, std::mem::take(&mut remembered.uncounted))
@@ -313,7 +313,7 @@ impl Audit {
 
     #[cfg(test)]
     fn counts(&self) -> Vec<u64> {
-        self.remembered.lock().decisions.values().map(|written| written.repeated).collect()
+        self.remembered.lock().decisions.values().map(|last_line| last_line.repeated).collect()
     }
 }
 
@@ -326,12 +326,20 @@ mod tests {
     fn a_repeated_denial_is_counted_and_forgotten_when_it_ends() {
         let audit = Audit::new(AuditLog::Denied);
         let who = Identity::user("eve", "10.0.0.1");
-        let deny =
-            |name| audit.decided(&who, Asked::default(), AclOperation::Read, Resource::Topic(name), false, 5);
+        let deny = |name| {
+            audit.decided(
+                &who,
+                RequestDetails::default(),
+                AclOperation::Read,
+                Resource::Topic(name),
+                false,
+                5,
+            )
+        };
         (0..4).for_each(|_| deny("a"));
         deny("b");
-        audit.decided(&who, Asked::default(), AclOperation::Read, Resource::Topic("c"), true, 5);
-        audit.decided(&who, Asked::default(), AclOperation::Create, Resource::Topic("c"), true, 5);
+        audit.decided(&who, RequestDetails::default(), AclOperation::Read, Resource::Topic("c"), true, 5);
+        audit.decided(&who, RequestDetails::default(), AclOperation::Create, Resource::Topic("c"), true, 5);
         assert_eq!(audit.counts(), [3, 0], "allowed reads are not wanted, and changes are not counted");
         audit.flush(AGAIN_MS);
         assert_eq!(audit.counts(), [3, 0], "it is too early");
@@ -375,7 +383,7 @@ mod tests {
         let audit = Audit::new(AuditLog::Denied);
         let long = "ä".repeat(20_000);
         let who = Identity::user(&long, "10.0.0.1");
-        audit.decided(&who, Asked::default(), AclOperation::Read, Resource::Topic(&long), false, 0);
+        audit.decided(&who, RequestDetails::default(), AclOperation::Read, Resource::Topic(&long), false, 0);
         audit.login(&who, Some(&LoginError::Token(long)), 0);
         for decision in audit.remembered.lock().decisions.keys() {
             for text in [&*decision.principal, &decision.name, &decision.reason] {
@@ -391,7 +399,7 @@ mod tests {
         for n in 0..MAX_REMEMBERED + 10 {
             audit.decided(
                 &who,
-                Asked::default(),
+                RequestDetails::default(),
                 AclOperation::Read,
                 Resource::Topic(&n.to_string()),
                 false,

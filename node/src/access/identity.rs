@@ -1,4 +1,4 @@
-//! Identities, credentials and the things that rules protect.
+//! Identities, credentials and the resources that ACLs protect.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ pub const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// The protocol by which a request arrived, for the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Door {
+pub enum Protocol {
     Kafka,
     #[default]
     Grpc,
     Http,
 }
 
-impl Door {
+impl Protocol {
     pub fn name(self) -> &'static str {
         match self {
-            Door::Kafka => "kafka",
-            Door::Grpc => "grpc",
-            Door::Http => "http",
+            Protocol::Kafka => "kafka",
+            Protocol::Grpc => "grpc",
+            Protocol::Http => "http",
         }
     }
 }
@@ -41,7 +41,7 @@ pub struct Identity {
     pub expires_at_ms: Option<i64>,
     /// Nodes of the cluster may do everything.
     pub is_node: bool,
-    pub door: Door,
+    pub protocol: Protocol,
     /// The gateway that makes the call for this user. The call may do only what both may do.
     pub gateway: Option<Arc<Gateway>>,
 }
@@ -62,14 +62,14 @@ impl Identity {
             host: canonical_host(host).into(),
             expires_at_ms: None,
             is_node: false,
-            door: Door::default(),
+            protocol: Protocol::default(),
             gateway: None,
         }
     }
 
-    /// The same client, by another protocol than gRPC.
-    pub fn at(self, door: Door) -> Self {
-        Identity { door, ..self }
+    /// Returns the same client with another protocol than gRPC.
+    pub fn with_protocol(self, protocol: Protocol) -> Self {
+        Identity { protocol, ..self }
     }
 
     /// A user that has logged in.
@@ -106,7 +106,7 @@ impl Identity {
     }
 }
 
-/// A thing that rules protect.
+/// A resource that ACLs protect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'a> {
     Topic(&'a str),

@@ -3,7 +3,7 @@
 //! They are read again every [`REFRESH`], and when a token names a key that is not known yet, at most once
 //! per [`AT_MOST_EVERY`]. If that fails, the old ones stay in use.
 
-use super::fetch::{ProviderClient, public_authorities};
+use super::provider_client::{ProviderClient, public_authorities};
 use super::{Access, LoginError};
 use crate::config::{NodeConfig, without_secrets};
 use crate::env::Env;
@@ -20,25 +20,25 @@ const REFRESH: Duration = Duration::from_secs(600);
 const AT_MOST_EVERY: Duration = Duration::from_secs(10);
 /// Largest set of keys, in bytes.
 const MAX_BYTES: u64 = 1 << 20;
-/// Time for a response of the identity provider.
+/// Timeout of a request to the identity provider.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub struct Keys {
-    known: Mutex<Known>,
+    known: Mutex<KeyCache>,
     /// One reader at a time; the others wait for its result.
     reading: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KeyCache {
     keys: Arc<Vec<Jwk>>,
     read_at: Option<Instant>,
     /// Why the last attempt failed; logged once.
     problem: Option<String>,
 }
 
-/// Reads the keys of a set. Those of unknown types, and secret ones, are left out.
+/// Reads the keys of a set. Symmetric keys and keys of unknown types are skipped.
 fn parse(text: &[u8]) -> Result<Vec<Jwk>, String> {
     let set: serde_json::Value =
         serde_json::from_slice(text).map_err(|error| format!("it is not JSON: {error}"))?;
@@ -52,7 +52,7 @@ fn parse(text: &[u8]) -> Result<Vec<Jwk>, String> {
     if keys.is_empty() { Err("it has no public key that verifies signatures".to_owned()) } else { Ok(keys) }
 }
 
-/// Finds the key of a token. A token that names none fits a single key.
+/// Finds the key of a token. A token without a key id matches a set with a single key.
 fn choose(keys: &[Jwk], id: Option<&str>) -> Option<Jwk> {
     match (id, keys) {
         (Some(id), _) => keys.iter().find(|key| key.common.key_id.as_deref() == Some(id)).cloned(),

@@ -1,34 +1,34 @@
-//! Users and their rights, for every listener: who a client is, and whether it may do what it asks for.
+//! Authentication and authorization, for every listener.
 //!
 //! * `identity`: identities, credentials and resources
 //! * `login`: passwords; `token`: JWTs and the tokens of nodes
-//! * `keys`: the keys that verify JWTs; `fetch`: reads them by https
+//! * `keys`: the keys that verify JWTs; `provider_client`: reads them by https
 //! * `audit`: the audit log
-//! * `keeper`: the task that keeps keys, passwords and the cluster's secret current
+//! * `refresh`: the task that keeps keys, passwords and the cluster's secret current
 //!
 //! Users and rules are part of the metadata. The decisions are made by `strandline_core::access`.
 
 mod audit;
-mod fetch;
 mod identity;
-mod keeper;
 mod keys;
 mod login;
 mod owner;
+mod permissions;
+mod provider_client;
 pub mod quota;
-mod rights;
+mod refresh;
 mod token;
 
-pub use audit::Asked;
-pub use fetch::public_authorities;
+pub use audit::RequestDetails;
 pub use identity::{
-    ANONYMOUS, CLUSTER_NAME, Credentials, Door, Gateway, Identity, LoginError, Resource, Secret,
+    ANONYMOUS, CLUSTER_NAME, Credentials, Gateway, Identity, LoginError, Protocol, Resource, Secret,
 };
-pub use keeper::keep;
 pub use keys::check_keys;
-pub use login::{Proven, ScramLogin, read_password_file};
+pub use login::{MatchedCredential, ScramLogin, read_password_file};
 pub use owner::owner_of;
-pub use rights::Rights;
+pub use permissions::Permissions;
+pub use provider_client::public_authorities;
+pub use refresh::keep_current;
 
 use crate::config::{ClientAuthentication, NodeConfig};
 use crate::env::Env;
@@ -48,7 +48,7 @@ use strandline_core::access::authorize::{Client, Operations, Rules};
 use strandline_limits::Bottlenecks;
 use strandline_metadata::{AclOperation, Command, ResourceType};
 
-/// Logins and rights at one node.
+/// Logins and permissions at one node.
 pub struct Access {
     config: Arc<NodeConfig>,
     env: Arc<dyn Env>,
@@ -57,7 +57,7 @@ pub struct Access {
     clock: Arc<Clock>,
     super_users: BTreeSet<Arc<str>>,
     has_logins: bool,
-    indexed: Mutex<Indexed>,
+    rule_index: Mutex<RuleIndex>,
     /// For nonces and secrets; seeded with 256 random bits.
     rng: Mutex<StdRng>,
     audit: Audit,
@@ -65,9 +65,9 @@ pub struct Access {
     keys: Keys,
 }
 
-/// The rules, arranged for decisions.
+/// The ACLs, indexed for fast decisions.
 #[derive(Clone, Debug, Default)]
-struct Indexed {
+struct RuleIndex {
     /// `Image::access_changed_at` of the image that they come from. `None` before the first one.
     changed_at: Option<u64>,
     rules: Arc<Rules>,
@@ -93,7 +93,7 @@ impl Access {
             super_users: config.super_users.0.iter().cloned().collect(),
             has_logins: config.client_authentication == ClientAuthentication::Required
                 || config.client_listeners().iter().any(|listener| listener.login_required),
-            indexed: Mutex::default(),
+            rule_index: Mutex::default(),
             audit: Audit::new(config.audit_log),
             logins: Logins::new(&mut rng, bottlenecks.clone()),
             keys: Keys::default(),
@@ -111,16 +111,17 @@ impl Access {
         self.config.authorizer_enable
     }
 
-    /// Whether this may happen. True for everybody while `authorizer.enable` is false. Writes the audit line.
+    /// Whether the client may perform the operation. True for every client while `authorizer.enable` is false. Writes
+    /// the audit line.
     pub fn allows(
         &self,
         who: &Identity,
-        asked: Asked<'_>,
+        details: RequestDetails<'_>,
         operation: AclOperation,
         resource: Resource<'_>,
     ) -> bool {
         let allowed = self.sees(who, operation, resource);
-        self.audit(who, asked, operation, resource, allowed);
+        self.audit(who, details, operation, resource, allowed);
         allowed
     }
 
@@ -129,14 +130,14 @@ impl Access {
         self.operations(who, resource).contains(operation)
     }
 
-    /// Everything that a client may do with a resource.
+    /// The operations that a client may perform on a resource.
     pub fn operations(&self, who: &Identity, resource: Resource<'_>) -> Operations {
         self.limited(who).fold(Operations::ALL, |all, one| {
             all.intersection(self.rules().allowed(one, resource.kind(), resource.name()))
         })
     }
 
-    /// Everything that a client may do with a subject that belongs to `topic` ([`Rules::allowed_on_subject`]).
+    /// The operations that a client may perform on a subject that belongs to `topic` ([`Rules::allowed_on_subject`]).
     pub fn operations_on_subject(
         &self,
         who: &Identity,
@@ -184,13 +185,13 @@ impl Access {
     pub fn audit(
         &self,
         who: &Identity,
-        asked: Asked<'_>,
+        details: RequestDetails<'_>,
         operation: AclOperation,
         resource: Resource<'_>,
         allowed: bool,
     ) {
         if self.is_audited(who) {
-            self.audit.decided(who, asked, operation, resource, allowed, self.clock.now_ms());
+            self.audit.decided(who, details, operation, resource, allowed, self.clock.now_ms());
         }
     }
 
@@ -206,15 +207,15 @@ impl Access {
         !who.is_node && (self.rules_apply() || self.has_logins())
     }
 
-    /// Returns the current rules. They are arranged again after a change of the metadata.
+    /// Returns the current rules. They are indexed again after a change of the metadata.
     fn rules(&self) -> Arc<Rules> {
         let image = self.metadata.image();
-        let mut indexed = self.indexed.lock();
-        if indexed.changed_at.is_none_or(|at| at < image.access_changed_at) {
+        let mut rule_index = self.rule_index.lock();
+        if rule_index.changed_at.is_none_or(|at| at < image.access_changed_at) {
             let rules = Arc::new(Rules::new(image.acls.iter(), self.config.allow_everyone_if_no_acl_found));
-            *indexed = Indexed { changed_at: Some(image.access_changed_at), rules };
+            *rule_index = RuleIndex { changed_at: Some(image.access_changed_at), rules };
         }
-        indexed.rules.clone()
+        rule_index.rules.clone()
     }
 
     /// Maps the subject of a verified client certificate to an identity (`ssl.principal.mapping.rules`). A

@@ -55,9 +55,9 @@ pub struct Client<'a> {
     pub id: &'a str,
 }
 
-/// The place of counted bytes among those of their quota.
+/// The delays that a quota imposes on the bytes of one request.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Turn {
+pub struct QuotaDelay {
     /// Time until the earlier bytes are paid.
     pub wait: Duration,
     /// Time until these are paid too, up to [`MAX_MUTE`].
@@ -105,7 +105,7 @@ impl Bucket {
 #[derive(Debug)]
 struct Buckets {
     all: BTreeMap<BucketKey, Bucket>,
-    /// Number of buckets at which full ones are looked for.
+    /// Number of buckets that triggers the next removal of full buckets.
     clean_at: usize,
 }
 
@@ -161,8 +161,8 @@ impl Quotas {
         bytes: usize,
         limit: Duration,
         now_ms: u64,
-    ) -> Result<Turn, Duration> {
-        let Some((key, rate)) = applies(image, traffic, client) else { return Ok(Turn::default()) };
+    ) -> Result<QuotaDelay, Duration> {
+        let Some((key, rate)) = applies(image, traffic, client) else { return Ok(QuotaDelay::default()) };
         let mut buckets = self.buckets.lock();
         buckets.clean(now_ms);
         let bucket = buckets.all.entry(key).or_insert_with(|| Bucket::full(rate, now_ms));
@@ -172,7 +172,7 @@ impl Quotas {
             return Err(wait);
         }
         bucket.level -= bytes as i128 * 1000;
-        Ok(Turn { wait, throttle: bucket.debt().min(MAX_MUTE) })
+        Ok(QuotaDelay { wait, throttle: bucket.debt().min(MAX_MUTE) })
     }
 
     /// Time until a client has paid for its earlier requests.

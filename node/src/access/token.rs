@@ -73,7 +73,7 @@ fn milliseconds(seconds: f64) -> i64 {
 
 impl Access {
     /// A short-lived token with which the gateway inside a node calls any node of its cluster as
-    /// [`Identity::node`]. `None` while the cluster has no secret for it ([`super::keep`]).
+    /// [`Identity::node`]. `None` while the cluster has no secret for it ([`super::keep_current`]).
     pub fn internal_token(&self) -> Option<Secret> {
         let secret = cluster_secret(&self.metadata.image())?;
         let claim = format!("{NODE_TOKEN}{}.{}", self.config.node_id, self.clock.wall_ms() + NODE_TOKEN_MS);
@@ -146,13 +146,13 @@ impl Access {
             })?;
         let read = Claims::read(&claims.claims, &config.sasl_oauthbearer_sub_claim_name);
         let Claims { user, expires_at_ms, valid_from_ms } = read.map_err(wrong)?;
-        let now_ms = self.clock.wall_ms();
-        let expired_for = now_ms.saturating_sub(expires_at_ms);
+        let wall_ms = self.clock.wall_ms();
+        let expired_for = wall_ms.saturating_sub(expires_at_ms);
         if expired_for >= CLOCK_SKEW_MS {
             let seconds = expired_for / 1000;
             return Err(wrong(format!("the token expired {seconds} s ago by this node's clock")));
         }
-        let early = valid_from_ms.map_or(0, |from| from.saturating_sub(now_ms));
+        let early = valid_from_ms.map_or(0, |from| from.saturating_sub(wall_ms));
         if early > CLOCK_SKEW_MS {
             let seconds = early / 1000;
             return Err(wrong(format!("the token becomes valid in {seconds} s by this node's clock")));

@@ -59,7 +59,8 @@ fn quoted(value: &str) -> String {
     serde_json::Value::from(value).to_string().replace('\x7f', "\\u007f")
 }
 
-/// Returns what to write in place of an unknown name, if that is certain. A value is quoted only if a key accepts it.
+/// Returns the replacement for an unknown name, if the replacement is certain. A value is quoted only if a key accepts
+/// it.
 pub fn advice(name: &str, value: &str, notation: Notation) -> Option<String> {
     /// No key is nearly as long, and comparing a name takes time for each of its bytes.
     const MAX_NAME_BYTES: usize = 200;

@@ -9,7 +9,7 @@ use super::row::Key;
 pub struct Alias {
     pub name: &'static str,
     key: &'static str,
-    /// Of the names of one key in one source, that with the lowest rank counts. The key's own name has rank 0.
+    /// If one source sets a key under several names, the lowest rank wins. The key's own name has rank 0.
     rank: u8,
     /// Converts the value; `None` if both names take the same values.
     convert: Option<Convert>,
@@ -72,17 +72,17 @@ impl Alias {
 
 /// A name and a value in the terms of the table of keys.
 #[non_exhaustive]
-pub struct Translated {
+pub struct TranslatedKey {
     pub key: &'static Key,
     /// Text for [`Key::set`], which still checks it. `None` if the value stands for "not set".
     pub value: Option<String>,
-    /// Of the names of one key in one source, that with the lowest rank counts.
+    /// If one source sets a key under several names, the lowest rank wins.
     pub rank: u8,
 }
 
 /// Translates a key or an alias with its value. Returns `None` for an unknown name, and the reason if the value of an
 /// alias cannot be converted.
-pub fn translate(name: &str, value: &str) -> Option<Result<Translated, String>> {
+pub fn translate(name: &str, value: &str) -> Option<Result<TranslatedKey, String>> {
     let (key, rank, convert) = match ALIASES.iter().find(|alias| alias.name == name) {
         Some(alias) => (alias.key(), alias.rank, alias.convert),
         None => (key(name)?, 0, None),
@@ -95,7 +95,7 @@ pub fn translate(name: &str, value: &str) -> Option<Result<Translated, String>> 
         (None, Some((.., bound))) => Ok(Some((*bound).to_owned())),
         (None, None) => Ok(Some(value.to_owned())),
     };
-    Some(value.map(|value| Translated { key, value, rank }))
+    Some(value.map(|value| TranslatedKey { key, value, rank }))
 }
 
 /// Gives a plain number the unit of its name. A negative one means no limit, and other values have their own unit.

@@ -69,7 +69,7 @@ const AS_HERE: &[(&str, &str)] = &[
     ("unclean.leader.election.enable", "false"),
 ];
 
-/// Patterns separated by spaces, in which `*` stands for any text. The first row that matches counts.
+/// Patterns separated by spaces, in which `*` stands for any text. The first row that matches wins.
 const TABLE: &[(&str, WithoutEquivalent)] = &[
     // Defaults of topics that only a topic can have.
     (

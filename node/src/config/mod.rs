@@ -39,7 +39,7 @@ mod value;
 
 pub use address::{FormCluster, HostPort};
 pub use advice::{Notation, advice};
-pub use aliases::{ALIASES, Alias, Translated, translate};
+pub use aliases::{ALIASES, Alias, TranslatedKey, translate};
 pub use docs::{markdown, sample_toml};
 pub use kafka_keys::{WithoutEquivalent, without_equivalent};
 pub use keys::{KEYS, NodeConfig, key};
@@ -49,7 +49,7 @@ pub use listeners::{
 pub use row::Key;
 pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
 pub use source::{
-    ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, import_advice, load, suggest, unquoted,
+    ConfigError, ConfigFile, LoadedConfig, Origin, Problem, Sources, import_advice, load, suggest, unquoted,
 };
 pub use strandline_core::access::principal::COMMON_NAME;
 /// The keys of topics that have an effect.

@@ -1,4 +1,4 @@
-//! The keys that lead to the bucket of tiered storage.
+//! The keys that configure the bucket of tiered storage.
 
 use super::keys::NodeConfig;
 use super::value::{ConfigValue, Unit, words};
@@ -11,7 +11,7 @@ words! {
 }
 
 impl NodeConfig {
-    /// The way to the bucket; `None` if none of its keys is set.
+    /// The bucket's configuration; `None` if none of its keys is set.
     pub fn bucket(&self) -> Option<BucketConfig> {
         let bucket = BucketConfig {
             location: self.remote_log_location.clone().unwrap_or_default(),

@@ -14,7 +14,7 @@ pub struct Key {
     /// Whether the key must be set. Its default has no meaning then.
     pub required: bool,
     /// Whether all nodes need the same value, because behaviour would otherwise depend on the node that leads
-    /// a partition or answers a request. `cluster doctor` compares these keys.
+    /// a partition or serves a request. `cluster doctor` compares these keys.
     pub same_everywhere: bool,
     pub(super) range: Option<(u64, u64)>,
     pub(super) kind: fn(Unit) -> &'static str,

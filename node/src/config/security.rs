@@ -25,7 +25,7 @@ pub enum AuditLog {
     All,
 }
 
-/// The rights on its subjects that follow from rights on a topic.
+/// The permissions on its subjects that follow from permissions on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum TopicRights {
     None,

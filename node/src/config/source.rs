@@ -2,7 +2,7 @@
 //! set, and the allowed values.
 
 use super::advice::{Notation, advice};
-use super::aliases::{ALIASES, Alias, Translated, translate};
+use super::aliases::{ALIASES, Alias, TranslatedKey, translate};
 use super::keys::{KEYS, NodeConfig, key};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,12 +58,12 @@ impl fmt::Display for Origin {
 
 /// A valid configuration, with the source of each value that is not a default.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub config: NodeConfig,
     origins: BTreeMap<&'static str, Origin>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     pub fn origin(&self, key: &str) -> &Origin {
         self.origins.get(key).unwrap_or(&Origin::Default)
     }
@@ -103,7 +103,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 /// Merges the sources over the defaults and validates the result.
-pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
+pub fn load(sources: &Sources<'_>) -> Result<LoadedConfig, ConfigError> {
     let mut merge = Merge::default();
     if let Some(file) = sources.file {
         merge.file(file);
@@ -125,7 +125,7 @@ pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
         }
     }
     if merge.problems.is_empty() {
-        Ok(Loaded { config: merge.config, origins: merge.origins })
+        Ok(LoadedConfig { config: merge.config, origins: merge.origins })
     } else {
         Err(ConfigError(merge.problems))
     }
@@ -148,7 +148,7 @@ impl Merge {
                 Err(why) => self.problem(origin, format!("{name}: {why}")),
             };
         }
-        let Translated { key, value, rank } = match translate(name, value) {
+        let TranslatedKey { key, value, rank } = match translate(name, value) {
             None => return self.unknown(name, value, origin),
             Some(Err(why)) => return self.problem(origin, format!("{name}: {why}")),
             Some(Ok(translated)) => translated,

@@ -145,9 +145,10 @@ impl NodeConfig {
         self.uses_tls(listener) && !self.tls_optional_listeners.contains(&listener)
     }
 
-    /// Whether clients of a listener identify themselves with a certificate. Nobody does over HTTP. Where its callers
-    /// need a login, they are not asked for one, so that probes, Prometheus and browsers are served. Access rules do not
-    /// replace the certificate: those foreverybody would apply to strangers.
+    /// Whether clients of a listener identify themselves with a certificate. A certificate identifies no user over
+    /// HTTP. Where HTTP callers need a login, they are not asked for a certificate, so that probes, Prometheus and
+    /// browsers are served. ACLs do not replace the certificate: the rules for all users would apply to unauthenticated
+    /// clients.
     pub fn client_auth(&self, listener: TlsListener) -> TlsClientAuth {
         let is_guarded = self.client_authentication == ClientAuthentication::Required;
         match self.tls_client_auth {

@@ -16,8 +16,8 @@ pub struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// Looks at the clock's value. If this node leads Raft and the clock has stood for `interval`, proposes the command
-    /// that `advance_by` makes of that time.
+    /// Observes the clock's value. If this node leads Raft and the clock has not advanced for `interval`, proposes the
+    /// command that `advance_by` builds from that time.
     pub fn advance(
         &mut self,
         context: &Arc<Context>,

@@ -10,12 +10,12 @@ use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub struct Contacts {
-    pub measured: Mutex<Measured>,
+    pub measured: Mutex<Measurements>,
     cut_off: watch::Sender<Option<CutOff>>,
 }
 
 #[derive(Debug, Default)]
-pub struct Measured {
+pub struct Measurements {
     pub pauses: Window,
     pub disk: Window,
     pub others: BTreeMap<BrokerId, Contact>,

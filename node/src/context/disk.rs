@@ -14,7 +14,7 @@ use strandline_wire::v1::{self, DiskReport};
 /// The observed disk of a node.
 #[derive(Debug)]
 pub struct NodeDisk {
-    pub observed: Mutex<Observed>,
+    pub observed: Mutex<DiskObservation>,
     pub stalled: AtomicBool,
     /// Time of the last sample by the disk's clock, in milliseconds.
     pub pulse: Arc<AtomicU64>,
@@ -23,7 +23,7 @@ pub struct NodeDisk {
 }
 
 #[derive(Debug)]
-pub struct Observed {
+pub struct DiskObservation {
     pub monitor: DiskMonitor,
     pub sample: DiskSample,
     /// Operation that does not return or has failed, in words.
@@ -34,7 +34,7 @@ pub struct Observed {
 }
 
 impl NodeDisk {
-    /// Begins with what the store has measured when it was opened.
+    /// Starts with the space that the store measured when it was opened.
     pub fn new(config: &NodeConfig, store: &Store) -> Self {
         let limits = DiskLimits {
             headroom_bytes: config.disk_leader_headroom_bytes,
@@ -42,7 +42,8 @@ impl NodeDisk {
         };
         let sample = space(store.space(), 0);
         let monitor = DiskMonitor::new(limits, sample, 0);
-        let observed = Observed { monitor, sample, detail: String::new(), flush_p99_us: 0, slow_ms: None };
+        let observed =
+            DiskObservation { monitor, sample, detail: String::new(), flush_p99_us: 0, slow_ms: None };
         NodeDisk {
             observed: Mutex::new(observed),
             stalled: AtomicBool::new(false),
@@ -51,7 +52,7 @@ impl NodeDisk {
         }
     }
 
-    /// Whether the disk does not answer right now. Unlike the health it is over at once.
+    /// Whether the disk is unresponsive at the moment. Unlike the health, this flag clears at once.
     pub fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
@@ -73,7 +74,7 @@ impl NodeDisk {
         beat.disk_room_bytes = Some(observed.monitor.room_bytes(&observed.sample));
     }
 
-    /// The state of this node's disk, for people and metrics. Asks the disk nothing.
+    /// The state of this node's disk, for operators and metrics. It does no I/O.
     pub fn report(&self, config: &NodeConfig) -> DiskReport {
         let observed = self.observed.lock();
         let health = observed.monitor.health();
@@ -116,7 +117,7 @@ pub fn reported(beat: &SessionBeat) -> ReportedDisk {
 
 /// Converts the store's measurement. `refused_before`: its number of refused writes at the previous sample.
 pub fn space(space: StoreSpace, refused_before: u64) -> DiskSample {
-    // Before the first measurement nothing is known that speaks against the disk.
+    // Before the first measurement, the disk counts as healthy.
     let measured = space.total_bytes > 0;
     DiskSample {
         total_bytes: space.total_bytes,
@@ -127,7 +128,7 @@ pub fn space(space: StoreSpace, refused_before: u64) -> DiskSample {
     }
 }
 
-/// A size for people.
+/// Formats a size in a readable unit.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let unit = (0..UNITS.len()).rev().find(|unit| bytes >> (10 * unit) > 0).unwrap_or(0);
@@ -137,7 +138,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-impl Observed {
+impl DiskObservation {
     /// The wait for the journal, if slowness is the disk's worst trouble.
     fn slow_wait_ms(&self) -> Option<u64> {
         self.slow_ms.filter(|_| self.monitor.health() < DiskHealth::Failing)

@@ -1,4 +1,4 @@
-//! Which process is this node. A data directory is copied to a new machine, and the old machine boots again;
+//! Decides which process is this node. A data directory is copied to a new machine, and the old machine boots again;
 //! a virtual machine is cloned, or frozen and woken up: then two processes have the identity of one node.
 //! One of them continues, and the other ends with a message that names both.
 //!
@@ -19,7 +19,7 @@
 //! registration may be replaced. Clusters on metadata version 2 know no runs: there only the address tells
 //! two processes apart.
 
-use crate::error::{Place, Twin};
+use crate::error::{IdentityConflict, ProcessLocation};
 use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
@@ -39,7 +39,7 @@ const RUNS_BYTES_MAX: u64 = 64 << 10;
 
 /// The identity of this process.
 #[derive(Debug)]
-pub struct Identity {
+pub struct ProcessIdentity {
     pub process: BrokerProcess,
     /// Runs in the data directory. `None` before they have been read.
     runs: Mutex<Option<Vec<Uuid>>>,
@@ -50,18 +50,18 @@ pub struct Identity {
     /// Whether the data directory is known to be older than what the node has had.
     pub is_older_copy: AtomicBool,
     /// Another machine on which the node has run since this directory was in use.
-    pub moved_to: OnceLock<Place>,
-    /// Whether too few nodes have said so far who runs as this node.
+    pub moved_to: OnceLock<ProcessLocation>,
+    /// Whether too few nodes have confirmed so far which process runs as this node.
     pub unconfirmed: AtomicBool,
     /// Set when another node says that this process must end.
-    twin: watch::Sender<Option<Twin>>,
+    conflict: watch::Sender<Option<IdentityConflict>>,
 }
 
-impl Identity {
+impl ProcessIdentity {
     pub fn new(run: Uuid, host: &str) -> Self {
         let process = BrokerProcess { run, host: host.into() };
         let unconfirmed = AtomicBool::default();
-        Identity {
+        ProcessIdentity {
             process,
             runs: Mutex::default(),
             has_all_runs: AtomicBool::default(),
@@ -69,7 +69,7 @@ impl Identity {
             is_older_copy: AtomicBool::default(),
             moved_to: OnceLock::new(),
             unconfirmed,
-            twin: watch::Sender::new(None),
+            conflict: watch::Sender::new(None),
         }
     }
 
@@ -85,7 +85,7 @@ impl Identity {
     }
 
     /// Adds this run to those of the data directory, durably. Before that, the process must not register its
-    /// run: its next start would take it for that of another copy. The run that the cluster knows now,
+    /// run: its next start would mistake it for the run of another copy. The run that the cluster knows now,
     /// `registered`, stays in the list, however many starts have tried to replace it.
     pub fn add_run(&self, disk: &dyn Disk, data_dir: &Path, registered: Option<Uuid>) -> io::Result<()> {
         let mut runs = self.runs.lock();
@@ -149,20 +149,20 @@ impl Identity {
     }
 
     /// Ends this process in favour of another one.
-    pub fn give_way(&self, twin: Twin) {
-        self.twin.send_if_modified(|known| {
+    pub fn give_way(&self, conflict: IdentityConflict) {
+        self.conflict.send_if_modified(|known| {
             let first = known.is_none();
             if first {
-                *known = Some(twin);
+                *known = Some(conflict);
             }
             first
         });
     }
 
     /// Completes when this process must end in favour of another one.
-    pub async fn gave_way(&self) -> Twin {
-        let mut twin = self.twin.subscribe();
-        let known = twin.wait_for(Option::is_some).await.expect("the sender is in `self`").clone();
+    pub async fn gave_way(&self) -> IdentityConflict {
+        let mut conflict = self.conflict.subscribe();
+        let known = conflict.wait_for(Option::is_some).await.expect("the sender is in `self`").clone();
         known.expect("waited for")
     }
 }
@@ -204,11 +204,11 @@ mod tests {
     }
 
     /// A process whose directory has seen the runs 1 and 2 before it.
-    fn third_run(disk: &SimDisk) -> Identity {
+    fn third_run(disk: &SimDisk) -> ProcessIdentity {
         for number in [1, 2] {
-            Identity::new(run(number), "alpha").add_run(disk, Path::new("/data"), None).unwrap();
+            ProcessIdentity::new(run(number), "alpha").add_run(disk, Path::new("/data"), None).unwrap();
         }
-        let identity = Identity::new(run(3), "alpha");
+        let identity = ProcessIdentity::new(run(3), "alpha");
         identity.add_run(disk, Path::new("/data"), None).unwrap();
         identity
     }
@@ -219,9 +219,9 @@ mod tests {
         let identity = third_run(&disk);
         assert!([1, 2, 3].iter().all(|number| identity.is_own(run(*number))) && !identity.is_own(run(4)));
         for number in 10..10 + 2 * RUNS_KEPT as u128 {
-            Identity::new(run(number), "").add_run(&disk, Path::new("/data"), Some(run(3))).unwrap();
+            ProcessIdentity::new(run(number), "").add_run(&disk, Path::new("/data"), Some(run(3))).unwrap();
         }
-        let last = Identity::new(run(5), "");
+        let last = ProcessIdentity::new(run(5), "");
         last.add_run(&disk, Path::new("/data"), Some(run(3))).unwrap();
         assert!(last.is_own(run(9 + 2 * RUNS_KEPT as u128)) && !last.is_own(run(10)));
         assert!(last.is_own(run(3)), "the registered run stays");
@@ -233,7 +233,7 @@ mod tests {
         let disk = disk();
         third_run(&disk);
         for number in 10..10 + 2 * RUNS_KEPT as u128 {
-            let failed = Identity::new(run(number), "");
+            let failed = ProcessIdentity::new(run(number), "");
             failed.read_runs(&disk, Path::new("/data")).unwrap();
             assert!(failed.is_own(run(3)) && !failed.is_own(run(4)));
             assert_eq!(failed.registered(), BrokerProcess::default(), "its run is not in the directory");
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn a_directory_without_a_list_knows_no_run_once_it_has_been_read() {
         let disk = disk();
-        let identity = Identity::new(run(1), "");
+        let identity = ProcessIdentity::new(run(1), "");
         assert!(identity.is_own(run(2)), "not read yet");
         identity.read_runs(&disk, Path::new("/data")).unwrap();
         assert!(identity.is_own(run(1)) && !identity.is_own(run(2)));

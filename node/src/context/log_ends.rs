@@ -1,4 +1,4 @@
-//! How much of the metadata each node has had on its disk. A node that starts with less has an older copy of its data
+//! The durable end of each node's metadata log. A node that starts with less has an older copy of its data
 //! directory (`claim::note_older_copy`).
 //!
 //! Only Raft's leader sees this. It tells every broker with the replies to their heartbeats, since the node that comes back
@@ -24,7 +24,7 @@ impl DurableLogEnds {
         self.known(broker.id, broker.directory)
     }
 
-    /// Returns all that this node knows, for a broker to [`learn`](DurableLogEnds::learn).
+    /// Returns all log ends that this node knows, for a broker to [`learn`](DurableLogEnds::learn).
     pub fn all(&self, raft: &RaftHandle) -> Vec<DurableLogEnd> {
         self.observe(raft);
         let end = |(id, (directory, index)): (&BrokerId, &(Uuid, u64))| DurableLogEnd {
@@ -35,7 +35,7 @@ impl DurableLogEnds {
         self.0.lock().iter().map(end).collect()
     }
 
-    /// Takes in what the controller knows.
+    /// Merges the log ends that the controller has sent.
     pub fn learn(&self, ends: &[DurableLogEnd]) {
         for end in ends {
             if let Ok(directory) = Uuid::from_slice(&end.directory) {
@@ -44,7 +44,7 @@ impl DurableLogEnds {
         }
     }
 
-    /// Takes in what Raft knows if this node leads, and forgets directories that are no longer registered.
+    /// Merges the log ends that Raft knows if this node leads, and forgets directories that are no longer registered.
     fn observe(&self, raft: &RaftHandle) {
         let image = raft.image();
         self.0

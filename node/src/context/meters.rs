@@ -8,16 +8,16 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metrics::{Counter, Counts, Histogram, LATENCY, Latency, Reading};
+use strandline_metrics::{Counter, Histogram, HistogramReading, LATENCY, Latency, LatencyCounts};
 use strandline_record::{BatchHeader, BatchIter};
 use strandline_wire::v1::ErrorCode;
 
 /// All counters of one node.
 #[derive(Debug, Default)]
 pub struct Meters {
-    pub grpc: Grpc,
-    pub kafka: Kafka,
-    pub partitions: Roles,
+    pub grpc: GrpcMeters,
+    pub kafka: KafkaMeters,
+    pub partitions: RoleMeters,
     pub transactions: TransactionMeters,
     /// Batches that were refused because their partition remembers no more producers.
     pub refused_producers: Counter,
@@ -29,7 +29,7 @@ pub struct Meters {
 
 /// Counters for all partitions of this node.
 #[derive(Debug, Default)]
-pub struct Roles {
+pub struct RoleMeters {
     /// Times that this node became leader of a partition.
     pub led: Counter,
     /// Times that this node began to follow a leader.
@@ -70,16 +70,16 @@ pub fn records_in(batches: &[u8]) -> u64 {
 /// Records and bytes that a producer sent for one partition, according to the batch header. They count once
 /// the batch is acknowledged.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sent {
+pub struct SentVolume {
     records: u64,
     bytes: usize,
 }
 
-impl Sent {
+impl SentVolume {
     pub fn of(batch: &[u8]) -> Self {
         let records =
             BatchHeader::parse(batch).map_or(0, |header| u64::try_from(header.count()).unwrap_or(0));
-        Sent { records, bytes: batch.len() }
+        SentVolume { records, bytes: batch.len() }
     }
 }
 
@@ -103,19 +103,19 @@ impl Durations {
     }
 
     /// The exact counts for the bounds of the metric.
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> HistogramReading {
         self.exported.reading()
     }
 
     /// The counts for the dashboard's percentiles.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> LatencyCounts {
         self.fine.counts()
     }
 }
 
 /// Counters of produce or fetch requests in one protocol.
 #[derive(Debug, Default)]
-pub struct Requests {
+pub struct RequestMeters {
     /// Time from reading a request to its response. For a fetch this includes waiting for records.
     pub took: Durations,
     pub volume: Volume,
@@ -123,9 +123,9 @@ pub struct Requests {
     throttled_micros: Counter,
 }
 
-impl Requests {
+impl RequestMeters {
     /// Counts an acknowledged batch, without its `deduplicated` records, which had been appended before.
-    pub fn produced(&self, sent: Sent, deduplicated: usize) {
+    pub fn produced(&self, sent: SentVolume, deduplicated: usize) {
         self.volume.add(sent.records.saturating_sub(deduplicated as u64), sent.bytes);
     }
 
@@ -147,15 +147,15 @@ const CODES: usize = 160;
 
 /// Counters with small numbers as keys.
 #[derive(Debug)]
-struct ByNumber(Box<[Counter]>);
+struct NumberedCounters(Box<[Counter]>);
 
-impl Default for ByNumber {
+impl Default for NumberedCounters {
     fn default() -> Self {
-        ByNumber((0..CODES).map(|_| Counter::new()).collect())
+        NumberedCounters((0..CODES).map(|_| Counter::new()).collect())
     }
 }
 
-impl ByNumber {
+impl NumberedCounters {
     fn inc(&self, number: i32) {
         let at = usize::try_from(number).ok().filter(|at| *at < CODES).unwrap_or(0);
         self.0[at].inc();
@@ -169,14 +169,14 @@ impl ByNumber {
 
 /// Counters of the SDK's protocol.
 #[derive(Debug, Default)]
-pub struct Grpc {
-    pub produce: Requests,
-    pub fetch: Requests,
+pub struct GrpcMeters {
+    pub produce: RequestMeters,
+    pub fetch: RequestMeters,
     calls: Mutex<BTreeMap<&'static str, u64>>,
-    errors: ByNumber,
+    errors: NumberedCounters,
 }
 
-impl Grpc {
+impl GrpcMeters {
     /// Counts a call of a method, except for the two streams, whose requests are counted individually.
     pub fn called(&self, method: &'static str) {
         if !matches!(method, "Produce" | "Fetch") {
@@ -204,21 +204,21 @@ impl Grpc {
 
 /// Counters of Kafka's protocol.
 #[derive(Debug, Default)]
-pub struct Kafka {
-    pub produce: Requests,
-    pub fetch: Requests,
-    calls: ByNumber,
-    errors: ByNumber,
+pub struct KafkaMeters {
+    pub produce: RequestMeters,
+    pub fetch: RequestMeters,
+    calls: NumberedCounters,
+    errors: NumberedCounters,
 }
 
-impl Kafka {
+impl KafkaMeters {
     /// Counts a request other than Produce and Fetch.
     pub fn called(&self, key: ApiKey) {
         self.calls.inc(i32::from(key as i16));
     }
 
     /// Counts the error code of one partition in a produce or fetch response; 0 means no error.
-    pub fn answered(&self, code: i16) {
+    pub fn count_code(&self, code: i16) {
         if code != 0 {
             self.errors.inc(i32::from(code));
         }
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_method_except_for_streams() {
-        let grpc = Grpc::default();
+        let grpc = GrpcMeters::default();
         grpc.called("OffsetCommit");
         grpc.called("Produce");
         assert_eq!(grpc.calls().collect::<Vec<_>>(), [("offset_commit".to_owned(), 1)]);
@@ -298,10 +298,10 @@ mod tests {
 
     #[test]
     fn errors_have_the_names_of_their_protocol() {
-        let grpc = Grpc::default();
-        let kafka = Kafka::default();
+        let grpc = GrpcMeters::default();
+        let kafka = KafkaMeters::default();
         grpc.failed(ErrorCode::NotLeader);
-        [0, 6, 6, -1, 30_000].into_iter().for_each(|code| kafka.answered(code));
+        [0, 6, 6, -1, 30_000].into_iter().for_each(|code| kafka.count_code(code));
         assert_eq!(grpc.errors().collect::<Vec<_>>(), [("not_leader".to_owned(), 1)]);
         let expected = [("unknown".to_owned(), 2), ("not_leader_or_follower".to_owned(), 2)];
         assert_eq!(kafka.errors().collect::<Vec<_>>(), expected);

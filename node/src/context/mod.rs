@@ -25,14 +25,14 @@ use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
 use crate::env::pool::Pool;
 use crate::env::problems::Problems;
-use crate::error::{Claim, Place, ServeError, Twin};
+use crate::error::{ConflictKind, IdentityConflict, ProcessLocation, ServeError};
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::registry::Registry;
 use crate::remote::Remote;
 use contacts::Contacts;
 use disk::NodeDisk;
-use identity::Identity;
+use identity::ProcessIdentity;
 use journal_room::JournalRoom;
 use log_ends::DurableLogEnds;
 use meters::Meters;
@@ -86,7 +86,7 @@ pub struct Context {
     pub new_producers: NewProducers,
     /// Limits for copying partitions to new replicas.
     pub copying: CopyLimits,
-    /// Logins and rights of clients.
+    /// Logins and permissions of clients.
     pub access: Arc<Access>,
     /// Threads, cache and counters of the schema registry, whose state is in the image.
     pub registry: Registry,
@@ -102,17 +102,17 @@ pub struct Context {
     pub disk: NodeDisk,
     /// Delays of this node and of the others, and whether it is cut off from them.
     pub contacts: Contacts,
-    /// Conditions that last and need an operator.
+    /// Lasting conditions that need an operator.
     pub problems: Problems,
     /// Limits that have held clients back, with their owners. No decision depends on them.
     pub bottlenecks: Bottlenecks,
     /// Other nodes that came back without their data directory.
     pub wiped_nodes: WipedNodes,
     /// Tells this process apart from others that run as the same node.
-    pub identity: Identity,
+    pub identity: ProcessIdentity,
     /// Set once the cluster is formed or joined.
     pub cluster_id: OnceLock<Uuid>,
-    /// How much of the metadata each node has had on its disk.
+    /// The durable end of each node's metadata log.
     pub log_ends: DurableLogEnds,
     /// Cancelled when the node stops serving; tasks end then.
     pub stopping: CancellationToken,
@@ -156,7 +156,7 @@ impl Context {
     ) -> Arc<Self> {
         let rng = Mutex::new(StdRng::seed_from_u64(env.fork_seed("node")));
         let run: [u8; 16] = rand::RngExt::random(&mut StdRng::seed_from_u64(env.fork_seed("run")));
-        let identity = Identity::new(uuid::Builder::from_random_bytes(run).into_uuid(), &env.host());
+        let identity = ProcessIdentity::new(uuid::Builder::from_random_bytes(run).into_uuid(), &env.host());
         let config = Arc::new(config);
         let metadata = Metadata(raft.clone());
         let secret_seed = env.secret_seed();
@@ -262,9 +262,16 @@ impl Context {
     }
 
     /// Describes this process and another one that has the identity of this node.
-    pub fn twin(&self, claim: Claim, other: Place) -> Twin {
-        let own = Place { host: self.identity.process.host.to_string(), address: self.advertised_peer() };
-        Twin { id: self.id, claim, other, own, data_dir: self.config.data_dir.display().to_string() }
+    pub fn conflict(&self, kind: ConflictKind, other: ProcessLocation) -> IdentityConflict {
+        let own =
+            ProcessLocation { host: self.identity.process.host.to_string(), address: self.advertised_peer() };
+        IdentityConflict {
+            id: self.id,
+            kind,
+            other,
+            own,
+            data_dir: self.config.data_dir.display().to_string(),
+        }
     }
 
     pub fn fresh_uuid(&self) -> Uuid {

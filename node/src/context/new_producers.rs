@@ -1,5 +1,5 @@
-//! Tells the producers that have started in the last minutes from older ones. The cluster gives out their ids in rising
-//! order, so one id separates them.
+//! Distinguishes the producers that have started in the last minutes from older ones. The cluster assigns their ids in
+//! ascending order, so one id separates them.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;

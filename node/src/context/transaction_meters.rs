@@ -23,7 +23,7 @@ pub struct TransactionMeters {
     pub end_took: Histogram,
     /// Markers that this node has written as a leader.
     pub markers: Counter,
-    /// Those of them that the metadata did not ask for.
+    /// Markers among these that the metadata did not request.
     pub swept: Counter,
     /// Age of the oldest open transaction at the last check of time-outs.
     pub oldest_ms: AtomicU64,

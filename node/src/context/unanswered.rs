@@ -1,8 +1,8 @@
 //! The bound on batches that are in a log and wait for their acknowledgement.
 //!
-//! Their records need no memory, but each has an entry until its followers answer or its request times out, even if its
-//! connection is closed. An owner may keep no more of them for one topic than it leaves free. So the writers of a stuck
-//! topic are refused long before any other, and can still write to other topics.
+//! Their records need no memory, but each has an entry until its followers acknowledge it or its request times out,
+//! even if its connection is closed. An owner may keep no more of them for one topic than it leaves free. So the
+//! writers of a stuck topic are refused long before any other, and can still write to other topics.
 
 use crate::access::owner_of;
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ type Writer = (ClientName, Option<TopicId>);
 
 /// The batches of one request. They count until this is dropped.
 #[derive(Debug)]
-pub struct Unanswered {
+pub struct UnansweredPermit {
     counts: Arc<Mutex<Counts>>,
     writer: Writer,
     batches: usize,
@@ -47,7 +47,12 @@ impl UnansweredBatches {
 
     /// Counts the `batches` (> 0) of a request, or returns `None` if the client's owner has its share for the topic. All
     /// writers together exceed the limit by less than one request.
-    pub fn add(&self, client: &ClientName, topic: Option<TopicId>, batches: usize) -> Option<Unanswered> {
+    pub fn add(
+        &self,
+        client: &ClientName,
+        topic: Option<TopicId>,
+        batches: usize,
+    ) -> Option<UnansweredPermit> {
         let writer = (owner_of(client), topic);
         let mut counts = self.counts.lock();
         let free = self.limit.saturating_sub(counts.total);
@@ -56,7 +61,7 @@ impl UnansweredBatches {
         }
         *counts.by_writer.entry(writer.clone()).or_default() += batches;
         counts.total += batches;
-        Some(Unanswered { counts: self.counts.clone(), writer, batches })
+        Some(UnansweredPermit { counts: self.counts.clone(), writer, batches })
     }
 
     /// Returns the owner that keeps most batches for one topic.
@@ -67,7 +72,7 @@ impl UnansweredBatches {
     }
 }
 
-impl Drop for Unanswered {
+impl Drop for UnansweredPermit {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
         counts.total -= self.batches;
@@ -88,7 +93,7 @@ mod tests {
         ClientName { user: ANONYMOUS.into(), client_id: client_id.into(), ..ClientName::default() }
     }
 
-    fn fill(batches: &UnansweredBatches, client_id: &str, topic: u128) -> Vec<Unanswered> {
+    fn fill(batches: &UnansweredBatches, client_id: &str, topic: u128) -> Vec<UnansweredPermit> {
         let topic = Some(TopicId(uuid::Uuid::from_u128(topic)));
         std::iter::from_fn(|| batches.add(&client(client_id), topic, 1)).collect()
     }

@@ -9,7 +9,7 @@
 //! A value for one node counts first, then one for all nodes, then the node's own configuration. A node that starts
 //! reads them from its copy of the metadata. Defaults of topics exist only for all nodes, because leadership moves.
 
-use crate::config::{self, NodeConfig, Notation, Translated};
+use crate::config::{self, NodeConfig, Notation, TranslatedKey};
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
@@ -186,7 +186,7 @@ fn check(name: &str, value: &str) -> Result<(), String> {
         _ if is_dynamic(name) => set(&mut NodeConfig::default(), name, value).map(drop),
         _ => {
             let why = match config::translate(name, value) {
-                Some(Ok(Translated { key, value: Some(value), .. })) if is_dynamic(key.name) => {
+                Some(Ok(TranslatedKey { key, value: Some(value), .. })) if is_dynamic(key.name) => {
                     return Err(format!(
                         "this name is only for a node's configuration; set {}={value}",
                         key.name

@@ -39,7 +39,7 @@ impl Metadata {
         outcome(self.0.propose_lingering(command, PROPOSE_DEADLINE, linger).await)
     }
 
-    /// Proposes a decision of this node's controller, which no later leader may get.
+    /// Proposes a decision of this node's controller, which must not be forwarded to a later leader.
     pub async fn propose_as_leader(
         &self,
         command: Command,
@@ -57,7 +57,7 @@ impl Metadata {
     }
 
     /// Runs `read`, which calls [`Metadata::linearize`]. Gives up after `patience`, so that callers learn soon of a
-    /// missing majority. One that is only slow gets up to [`PROPOSE_DEADLINE`].
+    /// missing majority. A majority that is only slow gets up to [`PROPOSE_DEADLINE`].
     pub async fn unless_no_majority<T>(
         &self,
         patience: Duration,

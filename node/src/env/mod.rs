@@ -8,7 +8,7 @@
 pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;
-pub(crate) mod hang_up;
+pub(crate) mod fatal_exit;
 pub(crate) mod metadata;
 mod permissions;
 pub(crate) mod pool;
@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_bucket::{Bucket, Sizes, Store};
+use strandline_bucket::{Bucket, Store, UploadSizes};
 use strandline_metadata::MetadataVersion;
 use strandline_raft::io::{BoxedIo, Connect, first_connected};
 use strandline_raft::{SledStore, StateStore};
@@ -111,8 +111,8 @@ pub trait Env: Send + Sync + Debug + 'static {
         Ok(None)
     }
     /// Sizes of the objects in the bucket. A simulation shrinks them.
-    fn tier_sizes(&self) -> Sizes {
-        Sizes::default()
+    fn tier_sizes(&self) -> UploadSizes {
+        UploadSizes::default()
     }
     /// Storage for Raft's applied state.
     fn state_store(&self, dir: &Path) -> Box<dyn StateStore>;
@@ -158,7 +158,7 @@ pub const EXIT_DISK_FAILED: i32 = 70;
 impl RealEnv {
     #[allow(clippy::disallowed_methods, clippy::new_without_default, reason = "this is the real seam")]
     pub fn new() -> Self {
-        hang_up::prepare();
+        fatal_exit::prepare();
         let on_fatal = Arc::new(|worker: &str, error: &io::Error| end_process(worker, error));
         let workers = Arc::new(ThreadHost::new(on_fatal));
         RealEnv {
@@ -192,15 +192,15 @@ pub fn report_fatal_errors_to(report: impl Fn(&str) + Send + Sync + 'static) {
 
 fn end_process(what: &str, error: &io::Error) -> ! {
     // Not a clean shutdown: after a failed write or sync nothing may be flushed or acknowledged.
-    hang_up::close_connections();
-    hang_up::end_soon();
+    fatal_exit::close_connections();
+    fatal_exit::end_soon();
     tracing::error!(%what, %error, "unrecoverable failure; the process exits, and recovery runs at its next start");
     let text = format!("fatal: {what}: {error}");
     match FATAL_REPORT.get() {
         Some(report) => report(&text),
         None => eprintln!("strandline: {text}"),
     }
-    hang_up::end_now()
+    fatal_exit::end_now()
 }
 
 impl Env for RealEnv {

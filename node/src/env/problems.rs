@@ -1,9 +1,9 @@
-//! Conditions of this node that last and need an operator: a full disk, a peer that does not answer, a clock that
-//! is wrong. `cluster doctor`, the dashboard and the metrics show them while they last.
+//! Lasting conditions of this node that need an operator: a full disk, an unresponsive peer, a wrong clock.
+//! `cluster doctor`, the dashboard and the metrics show them while they last.
 //!
 //! Code that notices a condition calls [`Problems::set`] each time, and [`Problems::clear`] once it is over.
 //! The log gets one line when it begins, and one when it has ended, with how long it lasted and how often it
-//! was reported. A condition that comes back within [`CALM`] has not ended, so one that comes and goes does
+//! was reported. A condition that comes back within [`QUIET_PERIOD`] has not ended, so one that comes and goes does
 //! not fill the log.
 
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Time for which a condition must be absent before it counts as over.
-pub const CALM: Duration = Duration::from_secs(10);
+pub const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum conditions that are kept. Less urgent ones beyond that are dropped.
 const MAX: usize = 64;
 /// Maximum length of a text, in characters.
@@ -44,7 +44,7 @@ struct Condition {
     times: u64,
     /// When it was cleared, unless it was reported again since.
     cleared: Option<Instant>,
-    /// Whether [`Problems::texts`] has it.
+    /// Whether [`Problems::texts`] lists it.
     listed: bool,
 }
 
@@ -115,12 +115,12 @@ impl Problems {
         held.map(|condition| condition.text.clone()).collect()
     }
 
-    /// Removes and logs conditions that have been absent for [`CALM`]. Returns when the next one is due.
+    /// Removes and logs conditions that have been absent for [`QUIET_PERIOD`]. Returns when the next one is due.
     fn settle(&self) -> Option<Instant> {
         let now = Instant::now();
         let mut known = self.known.lock();
         known.retain(|_, condition| match condition.cleared {
-            Some(cleared) if cleared + CALM <= now => {
+            Some(cleared) if cleared + QUIET_PERIOD <= now => {
                 let lasted = cleared.duration_since(condition.since).as_secs_f64();
                 tracing::info!(
                     lasted_s = (lasted * 10.0).round() / 10.0,
@@ -132,7 +132,7 @@ impl Problems {
             }
             _ => true,
         });
-        known.values().filter_map(|condition| condition.cleared).min().map(|cleared| cleared + CALM)
+        known.values().filter_map(|condition| condition.cleared).min().map(|cleared| cleared + QUIET_PERIOD)
     }
 
     /// Logs the ends of conditions until the node stops.
@@ -163,14 +163,14 @@ mod tests {
         let problems = Problems::default();
         for _ in 0..5 {
             problems.set("peer:3", "node 3 does not respond");
-            tokio::time::advance(CALM / 2).await;
+            tokio::time::advance(QUIET_PERIOD / 2).await;
             problems.clear("peer:3");
             assert_eq!(problems.texts(), [""; 0]);
-            tokio::time::advance(CALM / 2).await;
+            tokio::time::advance(QUIET_PERIOD / 2).await;
             assert!(problems.settle().is_some());
         }
         assert_eq!(problems.known.lock().values().next().unwrap().times, 5);
-        tokio::time::advance(CALM / 2).await;
+        tokio::time::advance(QUIET_PERIOD / 2).await;
         assert_eq!(problems.settle(), None);
         assert!(problems.known.lock().is_empty());
     }

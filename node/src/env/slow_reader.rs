@@ -114,7 +114,7 @@ mod linux {
     use crate::env::socket::poll_write_copy;
     use std::os::fd::BorrowedFd;
     use std::ptr::null_mut;
-    use strandline_storage::disk::Pinned;
+    use strandline_storage::disk::PinnedBytes;
     use tokio::io::Interest;
 
     impl WritePinned for EagerWrites {
@@ -122,7 +122,7 @@ mod linux {
             &mut self,
             cx: &mut Context<'_>,
             head: &[u8],
-            pinned: &mut Pinned,
+            pinned: &mut PinnedBytes,
         ) -> Poll<io::Result<usize>> {
             let Some(pipe) = pinned.pipe() else { return poll_write_copy(self, cx, head, pinned) };
             if head.is_empty() {

@@ -4,14 +4,14 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use strandline_raft::io::{BoxedIo, Io};
-use strandline_storage::disk::Pinned;
+use strandline_storage::disk::PinnedBytes;
 use tokio::io::AsyncWrite;
 
 /// An accepted connection.
 pub trait Socket: Io + WritePinned {}
 impl<T: Io + WritePinned> Socket for T {}
 
-/// A writer of [`Pinned`] bytes. Only a real socket avoids the copy; the default reads and writes them.
+/// A writer of [`PinnedBytes`] bytes. Only a real socket avoids the copy; the default reads and writes them.
 pub trait WritePinned: AsyncWrite + Unpin {
     /// Writes a part of `head` or, if that is empty, of `pinned`. Returns the number of bytes by which the caller must
     /// advance it. The head may wait for the pinned bytes, so that it needs no packet of its own.
@@ -19,7 +19,7 @@ pub trait WritePinned: AsyncWrite + Unpin {
         &mut self,
         cx: &mut Context<'_>,
         head: &[u8],
-        pinned: &mut Pinned,
+        pinned: &mut PinnedBytes,
     ) -> Poll<io::Result<usize>> {
         poll_write_copy(self, cx, head, pinned)
     }
@@ -33,7 +33,7 @@ pub(super) fn poll_write_copy<W: AsyncWrite + Unpin + ?Sized>(
     io: &mut W,
     cx: &mut Context<'_>,
     head: &[u8],
-    pinned: &mut Pinned,
+    pinned: &mut PinnedBytes,
 ) -> Poll<io::Result<usize>> {
     let bytes = if head.is_empty() { pinned.read()? } else { head };
     Pin::new(io).poll_write(cx, bytes)

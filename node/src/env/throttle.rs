@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// Longest time for which unused capacity is saved up.
 const BURST: Duration = Duration::from_millis(100);
-/// Longest pause, after which the limit is looked at again.
+/// Longest pause, after which the limit is checked again.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Limits the bytes per second. Spending is never refused: a large batch leads to a longer pause after it.

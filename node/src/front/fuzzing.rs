@@ -3,7 +3,7 @@
 
 use crate::front::kafka::frame::{FrameError, Frames};
 use crate::front::kafka::requests;
-pub use crate::front::kafka::requests::{SERVED, Served};
+pub use crate::front::kafka::requests::{SUPPORTED_APIS, SupportedApi};
 use crate::front::kafka::shape::{Kind, Shape};
 use crate::front::receiving::Budget;
 use bytes::Bytes;
@@ -14,24 +14,25 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// Reads a request in the fuzzer's encoding: one byte for the API key, one for the version, and the rest is the
 /// body. An unsupported version stands for the nearest supported one.
-pub fn row(data: &[u8]) -> Option<(&'static Served, i16, &[u8])> {
+pub fn row(data: &[u8]) -> Option<(&'static SupportedApi, i16, &[u8])> {
     let (&[key, version], body) = data.split_first_chunk::<2>()?;
-    let served = requests::find(key.into())?;
-    Some((served, i16::from(version).clamp(served.min, served.max), body))
+    let supported = requests::find(key.into())?;
+    Some((supported, i16::from(version).clamp(supported.min, supported.max), body))
 }
 
 /// Decodes a request in the encoding of [`row`] if the listener would. Returns whether it was decoded.
 pub fn kafka_request(data: &[u8]) -> bool {
-    row(data).is_some_and(|(served, version, body)| {
-        served.check(version, body).is_ok() && (served.decodes)(&mut Bytes::copy_from_slice(body), version)
+    row(data).is_some_and(|(supported, version, body)| {
+        supported.check(version, body).is_ok()
+            && (supported.decodes)(&mut Bytes::copy_from_slice(body), version)
     })
 }
 
 /// Generates a request body from its shape. `draw(n)` chooses each value, length and count below `n`, so
 /// `|_| 0` gives the smallest body.
-pub fn request_body(served: &Served, version: i16, draw: impl FnMut(u8) -> u8) -> Vec<u8> {
-    let mut body = Generator { bytes: Vec::new(), draw, version, flexible: served.is_flexible(version) };
-    body.fields(served.shape);
+pub fn request_body(supported: &SupportedApi, version: i16, draw: impl FnMut(u8) -> u8) -> Vec<u8> {
+    let mut body = Generator { bytes: Vec::new(), draw, version, flexible: supported.is_flexible(version) };
+    body.fields(supported.shape);
     body.bytes
 }
 
@@ -211,17 +212,17 @@ mod tests {
     #[test]
     fn shapes_match_the_decoders_in_every_version() {
         let mut rng = StdRng::seed_from_u64(0);
-        for served in SERVED {
-            for version in served.min..=served.max {
-                let name = format!("{} {version}", served.name);
+        for supported in SUPPORTED_APIS {
+            for version in supported.min..=supported.max {
+                let name = format!("{} {version}", supported.name);
                 for _ in 0..40 {
-                    let mut body = Bytes::from(request_body(served, version, |n| rng.random_range(0..n)));
-                    assert_eq!(served.check(version, &body).map(drop), Ok(()), "{name}");
+                    let mut body = Bytes::from(request_body(supported, version, |n| rng.random_range(0..n)));
+                    assert_eq!(supported.check(version, &body).map(drop), Ok(()), "{name}");
                     // `check` refuses a truncated request, so the decoder never sees it.
                     for cut in [body.len() / 3, body.len().saturating_sub(1)] {
-                        assert!(body.is_empty() || served.check(version, &body[..cut]).is_err(), "{name}");
+                        assert!(body.is_empty() || supported.check(version, &body[..cut]).is_err(), "{name}");
                     }
-                    assert!((served.decodes)(&mut body, version), "{name}: the decoder fails");
+                    assert!((supported.decodes)(&mut body, version), "{name}: the decoder fails");
                     assert!(body.is_empty(), "{name}: the decoder leaves {} bytes", body.len());
                 }
             }

@@ -7,8 +7,8 @@
 //!                                 └─ anything else ────▶ tonic, which reads them again
 //! ```
 //!
-//! Limited are connections and the time for their first bytes (both by the acceptor), replication streams,
-//! and connections that wait for tonic.
+//! The acceptor limits the connections and the time for their first bytes. Replication streams, and connections that
+//! wait for tonic, have limits too.
 
 use crate::config::TlsListener;
 use crate::env::Listener;
@@ -83,7 +83,7 @@ async fn serve_connection(
 ) {
     let mut first = [0; replica::PREFACE.len()];
     if io.read_exact(&mut first).await.is_err() {
-        // A port scan, a health check or an attack: there is nothing to answer.
+        // A port scan, a health check or an attack: there is no request to serve.
         return;
     }
     if first == internal::PREFACE {

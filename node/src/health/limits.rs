@@ -1,4 +1,4 @@
-//! Limits that take something away from clients. Each has a counter in the metrics. While the counter grows, the limit
+//! Limits that cause a loss for clients. Each has a counter in the metrics. While the counter grows, the limit
 //! is a problem of the node, and so is in the log, in `cluster doctor` and on the dashboard.
 
 use crate::context::Context;

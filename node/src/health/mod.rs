@@ -1,4 +1,4 @@
-//! Everything that a node says about itself: the health of its disk, its report, metrics and log lines.
+//! A node's reporting about itself: the health of its disk, its report, metrics and log lines.
 
 pub mod bottlenecks;
 pub mod cluster_log;

@@ -2,7 +2,7 @@
 
 use crate::config::{KEYS, Listener, NodeConfig, without_secrets};
 use crate::context::Context;
-use crate::net::strangers;
+use crate::net::open_access;
 use crate::partition::broker::Broker;
 use crate::partition::repair::RangeState;
 use prost::Message;
@@ -43,7 +43,7 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
             .collect(),
         certificates: context.tls.reports(),
         problems: [context.problems.texts(), super::tiers::problems(broker)].concat(),
-        open_to_strangers: strangers::is_open(&context.config),
+        open_to_strangers: open_access::is_open(&context.config),
         metadata_members: metadata_members(context),
         figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },
         listeners: context.config.client_listeners().iter().map(listener).collect(),

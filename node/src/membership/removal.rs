@@ -14,7 +14,7 @@
 //! when it is unregistered, since it cannot see the rest.
 
 use crate::context::Context;
-use crate::error::{Claim, Place, RunError};
+use crate::error::{ConflictKind, ProcessLocation, RunError};
 use crate::membership::lifecycle;
 use crate::membership::session::Session;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 pub async fn wait_until_dismissed(context: &Arc<Context>, session: &Session) -> RunError {
     tokio::select! {
         biased;
-        twin = lifecycle::wait_until_replaced(context) => RunError::Twin(Box::new(twin)),
+        conflict = lifecycle::wait_until_replaced(context) => RunError::IdentityConflict(Box::new(conflict)),
         told = wait_until_told(context, session) => told,
         lost = lifecycle::report_loss(context) => lost,
         (own, recovered) = context.raft.refused_recovery() => RunError::WrongDirectory(format!(
@@ -67,37 +67,37 @@ async fn wait_until_told(context: &Arc<Context>, session: &Session) -> RunError 
             continue;
         }
         match ask(context).await {
-            Some(Dismissal::Removed(cluster)) => {
-                // Leaves time to answer a client that asked this very node to remove itself.
+            Some(ExitReason::Removed(cluster)) => {
+                // Leaves time to respond to a client that asked this very node to remove itself.
                 tokio::time::sleep(LOOK).await;
                 let data_dir = context.config.data_dir.display().to_string();
                 return RunError::Removed { id: context.id, cluster, data_dir };
             }
-            Some(Dismissal::Replaced(other, Some(run))) if context.broker_epoch().is_none() => {
+            Some(ExitReason::Replaced(other, Some(run))) if context.broker_epoch().is_none() => {
                 if let Err(error) = lifecycle::succeed(context, &other, run).await {
                     return error;
                 }
             }
-            Some(Dismissal::Replaced(other, _)) => {
-                return RunError::Twin(Box::new(context.twin(Claim::TookOver, other)));
+            Some(ExitReason::Replaced(other, _)) => {
+                return RunError::IdentityConflict(Box::new(context.conflict(ConflictKind::TookOver, other)));
             }
-            Some(Dismissal::Outdated(error)) => return error,
+            Some(ExitReason::Outdated(error)) => return error,
             None => pause = (pause * 2).min(ASK_AGAIN_MAX),
         }
     }
 }
 
-/// Whether the cluster has removed this node, from Raft too, according to the nodes that answer.
+/// Whether the cluster has removed this node, from Raft too, according to the nodes that respond.
 pub async fn is_forgotten(context: &Arc<Context>) -> bool {
-    matches!(ask(context).await, Some(Dismissal::Removed(_)))
+    matches!(ask(context).await, Some(ExitReason::Removed(_)))
 }
 
 /// Reason for which a process must end.
-enum Dismissal {
+enum ExitReason {
     /// The cluster has removed the node.
     Removed(Uuid),
     /// Another process has registered as this node, with this run.
-    Replaced(Place, Option<Uuid>),
+    Replaced(ProcessLocation, Option<Uuid>),
     /// The data directory is older than the node, and cannot catch up.
     Outdated(RunError),
 }
@@ -113,7 +113,7 @@ struct NodeIdentity {
     index: u64,
 }
 
-async fn ask(context: &Arc<Context>) -> Option<Dismissal> {
+async fn ask(context: &Arc<Context>) -> Option<ExitReason> {
     let cluster = context.store.cluster_id()?;
     let image = context.image();
     let epoch = context.broker_epoch().map_or(0, |epoch| epoch.0);
@@ -128,18 +128,19 @@ async fn ask(context: &Arc<Context>) -> Option<Dismissal> {
     let asked = asked.iter().map(|addr| context.peers.probe_confirmed(addr, context.id.0, PROBE_DEADLINE));
     let replies = futures::future::join_all(asked).await;
     if replies.iter().flatten().any(|reply| says_removed(reply, &own)) {
-        return Some(Dismissal::Removed(cluster));
+        return Some(ExitReason::Removed(cluster));
     }
     let is_own = |run: Uuid| context.identity.is_own(run);
     let Some(replaced) = replies.iter().flatten().find(|reply| says_replaced(reply, &own, is_own)) else {
-        return lifecycle::note_older_copy(context, replies.iter().flatten()).err().map(Dismissal::Outdated);
+        return lifecycle::note_older_copy(context, replies.iter().flatten()).err().map(ExitReason::Outdated);
     };
-    let other = Place { host: replaced.asker_host.clone(), address: replaced.asker_endpoint.clone() };
-    Some(Dismissal::Replaced(other, replaced.asker_run.parse().ok()))
+    let other =
+        ProcessLocation { host: replaced.asker_host.clone(), address: replaced.asker_endpoint.clone() };
+    Some(ExitReason::Replaced(other, replaced.asker_run.parse().ok()))
 }
 
-/// Addresses at which another node may answer. After a restart the image may be old or empty, and the Raft
-/// membership and the configuration may be outdated; the responses themselves show whether they are new enough.
+/// Addresses at which another node may respond. After a restart the image may be old or empty, and the Raft membership
+/// and the configuration may be outdated; the responses themselves show whether they are new enough.
 pub fn known_addresses(context: &Context, image: &Image) -> BTreeSet<String> {
     let brokers = image.brokers.values().map(|broker| (broker.id.0, broker.endpoints.peer.to_string()));
     let members = context.raft.voters().into_iter().chain(context.raft.learners());

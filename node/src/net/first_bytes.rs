@@ -15,12 +15,12 @@ const HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nC
     This port speaks HTTPS: use https:// in place of http:";
 /// Time in which a refused client may read the response, and bytes of its request that are read meanwhile. A
 /// socket that is closed with unread bytes makes the client lose the response.
-const FAREWELL: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 const FAREWELL_BYTES: u64 = 64 << 10;
 
-/// A refusal in a form that the client understands.
+/// The response to a client whose use of TLS does not match the listener's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum MismatchResponse {
     /// To a client with TLS, on a listener without.
     NoTls,
     /// To a client without TLS.
@@ -29,28 +29,28 @@ pub enum Farewell {
     Https,
 }
 
-impl Farewell {
+impl MismatchResponse {
     /// Sends the response and closes the connection.
     pub async fn send(self, io: BoxedIo) {
         let text = match self {
-            Farewell::NoTls => NO_TLS,
-            Farewell::Alert => ALERT,
-            Farewell::Https => HTTPS,
+            MismatchResponse::NoTls => NO_TLS,
+            MismatchResponse::Alert => ALERT,
+            MismatchResponse::Https => HTTPS,
         };
-        farewell(io, text).await;
+        send_and_close(io, text).await;
     }
 }
 
 /// Sends `text` and closes the connection.
-pub async fn farewell(mut io: BoxedIo, text: &[u8]) {
+pub async fn send_and_close(mut io: BoxedIo, text: &[u8]) {
     let talk = async {
         io.write_all(text).await?;
         io.flush().await?;
         io.shutdown().await?;
         tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
     };
-    // The client may be gone; nothing is left to tell it then.
-    let _ = tokio::time::timeout(FAREWELL, talk).await;
+    // Errors are ignored, because the client may be gone.
+    let _ = tokio::time::timeout(LINGER, talk).await;
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_to_an_http_client_has_the_length_that_it_says() {
+    fn the_response_to_an_http_client_has_the_length_that_it_says() {
         let text = std::str::from_utf8(HTTPS).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{} bytes", body.len());

@@ -1,4 +1,4 @@
-//! Answers the question with which `cluster doctor` finds out where an address leads
+//! Responds to the question with which `cluster doctor` finds out where an address leads
 //! ([`strandline_wire::introduction`]). It comes before TLS and logins, so it works on every listener.
 
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 
 /// Time for the question and its response.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Says which listener of which node a connection has reached.
+/// Tells a client which listener of which node a connection has reached.
 #[derive(Clone)]
 pub struct Introducer {
     pub node: BrokerId,
@@ -22,8 +22,8 @@ pub struct Introducer {
 }
 
 impl Introducer {
-    /// Reads the rest of a question that begins with `question`, answers it and closes the connection.
-    pub async fn answer(&self, mut io: BoxedIo, mut question: Vec<u8>) {
+    /// Reads the rest of a question that begins with `question`, responds and closes the connection.
+    pub async fn respond_to_question(&self, mut io: BoxedIo, mut question: Vec<u8>) {
         let talk = async {
             while !introduction::is_complete(&question) {
                 if question.len() >= MAX_BYTES
@@ -35,7 +35,7 @@ impl Introducer {
             let (Some(asked), Some(own)) = (introduction::asked_cluster(&question), (self.cluster)()) else {
                 return Ok(());
             };
-            // Strangers, who do not know the cluster's id, learn nothing about the node.
+            // Clients that do not know the cluster's id learn nothing about the node.
             let response = if asked == own.to_string() {
                 Introduction::Listener { node: self.node.0, name: self.listener.to_string() }
             } else {
@@ -45,6 +45,6 @@ impl Introducer {
             io.shutdown().await
         };
         // The other end may be gone, and nobody else needs to know.
-        let _: Result<std::io::Result<()>, _> = tokio::time::timeout(PATIENCE, talk).await;
+        let _: Result<std::io::Result<()>, _> = tokio::time::timeout(TIMEOUT, talk).await;
     }
 }

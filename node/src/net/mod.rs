@@ -7,8 +7,8 @@ pub mod https;
 pub mod internal;
 pub mod introduction;
 pub mod notices;
+pub mod open_access;
 pub mod peers;
-pub mod strangers;
 pub mod tls;
 mod wrong_port;
 

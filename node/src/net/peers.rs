@@ -132,7 +132,7 @@ impl Peers {
             let io = (self.connect.0)(addr.to_owned()).await.map_err(|error| match error.kind() {
                 io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => ProbeError::NoProcess,
                 TLS_FAILED => ProbeError::Failed(error.to_string()),
-                _ => ProbeError::NoAnswer(error.to_string()),
+                _ => ProbeError::NoResponse(error.to_string()),
             })?;
             let opened = Arc::new(Mutex::new(Some(io)));
             let once: Connect = Arc::new(move |_| {
@@ -148,7 +148,7 @@ impl Peers {
             let why = format!("no response within {} ms", deadline.as_millis());
             Err(match connected.load(Ordering::Relaxed) {
                 true => ProbeError::Failed(why),
-                false => ProbeError::NoAnswer(why),
+                false => ProbeError::NoResponse(why),
             })
         })
     }
@@ -242,8 +242,8 @@ pub enum ProbeError {
     NoProcess,
     /// No connection was possible.
     #[error("{0}")]
-    NoAnswer(String),
-    /// A process accepts connections, but has not answered this call. It may use TLS in another way.
+    NoResponse(String),
+    /// A process accepts connections, but has not responded to this call. It may use TLS in another way.
     #[error("a process listens there, but the call failed: {0}")]
     Failed(String),
 }

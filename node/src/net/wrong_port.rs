@@ -1,10 +1,10 @@
-//! Clients at the port of another protocol, and proxies that send a PROXY protocol header. Their first bytes give them
-//! away. The log then names the mistake, and the client gets a response that it can show, if its protocol allows one.
+//! Clients at the port of another protocol, and proxies that send a PROXY protocol header. Their first bytes identify
+//! them. The log then names the mismatch, and the client gets a response that it can show, if its protocol allows one.
 //!
 //! Invariants: only bytes that are invalid for the listener lead to a refusal, and all others pass unchanged; a
 //! connection without bytes, such as a health check, leaves no trace.
 
-use super::first_bytes::farewell;
+use super::first_bytes::send_and_close;
 use super::tls::Cause;
 use crate::config::TlsListener;
 use crate::env::{Socket, WritePinned};
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline_storage::disk::Pinned;
+use strandline_storage::disk::PinnedBytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Most bytes that a server may write before the client's first ones without their being sent. An HTTP/2 server begins
@@ -23,22 +23,22 @@ const PROXY: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQ"];
 const HTTP_1: [&[u8]; 6] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS "];
 const HTTP_2: &[u8] = b"PRI * HT";
 
-/// A connection that must not be served.
-struct Mistake {
+/// The reason why a connection in another protocol is not served.
+struct ProtocolMismatch {
     cause: Cause,
     /// Whether to give the cause as an HTTP response.
     respond: bool,
 }
 
 /// `listener` is `None` before a TLS handshake, which explains other protocols itself.
-fn mistake(listener: Option<TlsListener>, first: &[u8]) -> Option<Mistake> {
+fn mismatch(listener: Option<TlsListener>, first: &[u8]) -> Option<ProtocolMismatch> {
     let begins = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| first.starts_with(prefix));
     // The SDK recognises an HTTP listener by its response to a Kafka request.
     let respond = listener == Some(TlsListener::Http) && !begins(&[HTTP_2]) || begins(&HTTP_1);
     if begins(&PROXY) {
         let text = "it begins with a PROXY protocol header, which Strandline does not support; turn that off in the load \
             balancer (send-proxy, proxy_protocol)";
-        return Some(Mistake { cause: Cause::new("proxy protocol", text), respond });
+        return Some(ProtocolMismatch { cause: Cause::new("proxy protocol", text), respond });
     }
     let listener = listener?;
     let (client, speaks, advice) = match first {
@@ -60,34 +60,34 @@ fn mistake(listener: Option<TlsListener>, first: &[u8]) -> Option<Mistake> {
     };
     let text =
         format!("the client speaks {speaks}, but this port is for {serves}; use the address of {advice}");
-    Some(Mistake { cause: Cause::new(speaks, text), respond })
+    Some(ProtocolMismatch { cause: Cause::new(speaks, text), respond })
 }
 
-/// Wraps a new connection of a listener for this protocol. After a mistake, `report` is called and the reader sees the
+/// Wraps a new connection of a listener for this protocol. After a mismatch, `report` is called and the reader sees the
 /// end of the connection.
 pub fn screen(
     io: Box<dyn Socket>,
     listener: Option<TlsListener>,
     report: impl FnOnce(&Cause) + Send + 'static,
 ) -> Box<dyn Socket> {
-    Box::new(Screened { io, listener, report: Some(Box::new(report)), early: Vec::new(), refusal: None })
+    Box::new(ScreenedIo { io, listener, report: Some(Box::new(report)), early: Vec::new(), refusal: None })
 }
 
 type Report = Box<dyn FnOnce(&Cause) + Send>;
 
-struct Screened {
+struct ScreenedIo {
     io: Box<dyn Socket>,
     listener: Option<TlsListener>,
     /// `None` once the first bytes have arrived.
     report: Option<Report>,
-    /// Written before that, and not yet sent.
+    /// Bytes that were written before that, and are not yet sent.
     early: Vec<u8>,
-    /// Sends the response to a mistake.
+    /// Sends the response to a mismatch.
     refusal: Option<BoxFuture<'static, ()>>,
 }
 
-impl Screened {
-    fn refuse(&mut self, Mistake { cause, respond }: Mistake) {
+impl ScreenedIo {
+    fn refuse(&mut self, ProtocolMismatch { cause, respond }: ProtocolMismatch) {
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
         let text = cause.text + "\n";
         let response = format!(
@@ -96,7 +96,7 @@ impl Screened {
         );
         self.refusal = Some(Box::pin(async move {
             if respond {
-                farewell(io, response.as_bytes()).await;
+                send_and_close(io, response.as_bytes()).await;
             }
         }));
     }
@@ -112,7 +112,7 @@ impl Screened {
     }
 }
 
-impl AsyncRead for Screened {
+impl AsyncRead for ScreenedIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -122,12 +122,12 @@ impl AsyncRead for Screened {
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
             let Some(report) = self.report.take() else { return Poll::Ready(Ok(())) };
-            let Some(mistake) = mistake(self.listener, &buf.filled()[before..]) else {
+            let Some(mismatch) = mismatch(self.listener, &buf.filled()[before..]) else {
                 return Poll::Ready(Ok(()));
             };
             buf.set_filled(before);
-            report(&mistake.cause);
-            self.refuse(mistake);
+            report(&mismatch.cause);
+            self.refuse(mismatch);
         }
         if let Some(refusal) = &mut self.refusal {
             ready!(refusal.as_mut().poll(cx));
@@ -137,19 +137,19 @@ impl AsyncRead for Screened {
     }
 }
 
-impl WritePinned for Screened {
+impl WritePinned for ScreenedIo {
     fn poll_write_pinned(
         &mut self,
         cx: &mut Context<'_>,
         head: &[u8],
-        pinned: &mut Pinned,
+        pinned: &mut PinnedBytes,
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_send_early(cx))?;
         self.io.poll_write_pinned(cx, head, pinned)
     }
 }
 
-impl AsyncWrite for Screened {
+impl AsyncWrite for ScreenedIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }

@@ -5,7 +5,7 @@
 //! pauses; no partition acts before this process's registration is in the image.
 
 use crate::context::Context;
-use crate::context::meters::{Requests, records_in};
+use crate::context::meters::{RequestMeters, records_in};
 use crate::error::ServeError;
 use crate::partition::orphans::Orphans;
 use crate::partition::replica::Fetchers;
@@ -27,7 +27,7 @@ pub struct Broker {
     context: Arc<Context>,
     partitions: RwLock<BTreeMap<TopicPartition, Arc<Partition>>>,
     /// Partitions of this node whose log cannot be opened. None of them is in `partitions`.
-    unopened: Mutex<BTreeMap<TopicPartition, Unopened>>,
+    unopened: Mutex<BTreeMap<TopicPartition, OpenFailure>>,
     /// Partitions of topics with a `dedup.key` or delays.
     keyed: Mutex<BTreeSet<TopicPartition>>,
     has_keyed: Notify,
@@ -38,16 +38,16 @@ pub struct Broker {
 
 /// Error of a partition that cannot be opened, and the time of the next attempt.
 #[derive(Debug)]
-struct Unopened {
+struct OpenFailure {
     error: ServeError,
     pause_ms: u64,
     again_ms: u64,
 }
 
-impl Unopened {
-    fn new(error: ServeError, before: Option<&Unopened>, now_ms: u64) -> Self {
+impl OpenFailure {
+    fn new(error: ServeError, before: Option<&OpenFailure>, now_ms: u64) -> Self {
         let pause_ms = before.map_or(OPEN_RETRY_MS, |before| (before.pause_ms * 2).min(OPEN_RETRY_MAX_MS));
-        Unopened { error, pause_ms, again_ms: now_ms + pause_ms }
+        OpenFailure { error, pause_ms, again_ms: now_ms + pause_ms }
     }
 }
 
@@ -152,12 +152,18 @@ impl Broker {
     }
 
     /// Counts batches that are sent to a consumer.
-    pub fn fetched(&self, requests: &Requests, tp: Option<TopicPartition>, batches: &[u8]) {
+    pub fn fetched(&self, requests: &RequestMeters, tp: Option<TopicPartition>, batches: &[u8]) {
         self.count_fetched(requests, tp, records_in(batches), batches.len());
     }
 
     /// Like [`Self::fetched`], for a caller that has counted the records.
-    pub fn count_fetched(&self, requests: &Requests, tp: Option<TopicPartition>, records: u64, bytes: usize) {
+    pub fn count_fetched(
+        &self,
+        requests: &RequestMeters,
+        tp: Option<TopicPartition>,
+        records: u64,
+        bytes: usize,
+    ) {
         requests.volume.add(records, bytes);
         if let Some(partition) = tp.and_then(|tp| self.partition(tp)) {
             partition.meters().fetched.add(records, bytes);
@@ -203,7 +209,7 @@ impl Broker {
                 if known.is_none_or(|known| known.error != error) {
                     tracing::error!(partition = %tp, %error, "cannot open the partition; the node keeps trying");
                 }
-                let again = Unopened::new(error, known, self.context.now_ms());
+                let again = OpenFailure::new(error, known, self.context.now_ms());
                 unopened.insert(tp, again);
             }
         }
@@ -248,7 +254,7 @@ impl Broker {
             affected.extend(self.partitions.read().range(first..=last).map(|(tp, _)| *tp));
         }
         if !(delta.links.links.is_empty() && delta.links.topics.is_empty()) {
-            // A link's settings decide whether its topics have a way back.
+            // A link's settings decide whether its topics have reverse replication.
             let has_changed = |topic| {
                 let link = image.links.topic(topic).map(|linked| &linked.link);
                 delta.links.topics.contains(&topic)
@@ -329,10 +335,10 @@ mod tests {
     #[test]
     fn the_pauses_between_attempts_to_open_a_log_grow_to_a_bound() {
         let error = || ServeError::NotOpened("no".to_owned());
-        let mut unopened = Unopened::new(error(), None, 1000);
+        let mut unopened = OpenFailure::new(error(), None, 1000);
         assert_eq!(unopened.again_ms, 1000 + OPEN_RETRY_MS);
         for _ in 0..10 {
-            let next = Unopened::new(error(), Some(&unopened), 2000);
+            let next = OpenFailure::new(error(), Some(&unopened), 2000);
             assert!(next.pause_ms > unopened.pause_ms || next.pause_ms == OPEN_RETRY_MAX_MS);
             unopened = next;
         }

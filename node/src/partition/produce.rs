@@ -1,15 +1,15 @@
-//! Produce requests: appending batches, and answering when they are durable.
+//! Produce requests: appending batches, and responding when they are durable.
 //!
 //! One [`ProduceCall`] gathers the results of all batches of a request, so that a request costs one wake-up,
 //! however many partitions it names.
 
-use super::admission::{BatchCheck, Offer, ProduceScope, Verdict, producer_of};
+use super::admission::{BatchCheck, IncomingBatch, ProduceScope, Verdict, producer_of};
 use super::fence::FenceCheck;
-use super::leading::Waiting;
-use super::producer_room::owner_of;
+use super::leading::PendingProduce;
+use super::producer_limit::owner_of;
 use super::transactions::repetition;
 use super::{DeferredActions, Partition, RoleState, State};
-use crate::context::unanswered::Unanswered;
+use crate::context::unanswered::UnansweredPermit;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -39,15 +39,15 @@ pub struct Produced {
 pub type ProduceResult = Result<Produced, ServeError>;
 
 /// A batch that is in the log, and may not be durable yet.
-pub(super) struct Appended {
+pub(super) struct AppendedBatch {
     pub response: Produced,
     /// The log end offset that must be durable before the response is sent.
     pub end: Offset,
 }
 
-/// A leader that takes a batch.
+/// The leader epoch and log start with which a batch is appended.
 #[derive(Clone, Copy)]
-struct Target {
+struct AppendTarget {
     epoch: LeaderEpoch,
     /// The log start that clients see.
     log_start: Offset,
@@ -75,16 +75,16 @@ impl Partition {
         completion: Completion,
     ) -> Option<ServeError> {
         let head = batch[..batch.len().min(HEADER_BYTES)].to_vec();
-        let offer = Offer { head: &head, batch_bytes: batch.len(), acks, leader_epoch };
+        let incoming = IncomingBatch { head: &head, batch_bytes: batch.len(), acks, leader_epoch };
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let verdict = BatchCheck::new(self, &batch, offer).run(scope).await;
+        let verdict = BatchCheck::new(self, &batch, incoming).run(scope).await;
         if scope.gives_up_buffer {
             // The log copies a batch unless it gets the last reference.
             drop(batch);
         }
-        self.event(|state, deferred| match self.append_and_note(state, offer, verdict, scope, deferred) {
+        self.event(|state, deferred| match self.append_and_note(state, incoming, verdict, scope, deferred) {
             Ok(appended) => {
-                state.answer_when_durable(appended, acks, deadline_ms, completion, deferred);
+                state.respond_when_durable(appended, acks, deadline_ms, completion, deferred);
                 None
             }
             Err(error) => {
@@ -99,19 +99,19 @@ impl Partition {
     fn append_and_note(
         &self,
         state: &mut State,
-        offer: Offer<'_>,
+        incoming: IncomingBatch<'_>,
         verdict: Verdict,
         scope: &ProduceScope,
         deferred: &mut DeferredActions,
-    ) -> Result<Appended, ServeError> {
+    ) -> Result<AppendedBatch, ServeError> {
         let mut sender = Sender { scope, new_producer: None };
-        let Some((stamp, lookup)) = self.look_up_producer(state, offer) else {
-            return self.append(state, offer, verdict, sender, deferred);
+        let Some((stamp, lookup)) = self.look_up_producer(state, incoming) else {
+            return self.append(state, incoming, verdict, sender, deferred);
         };
         if lookup.takes_any_sequence {
             sender.new_producer = Some(stamp);
         }
-        let appended = self.append(state, offer, verdict, sender, deferred);
+        let appended = self.append(state, incoming, verdict, sender, deferred);
         if lookup.takes_any_sequence {
             match appended {
                 Ok(_) => state.first_batches.appended(stamp),
@@ -128,9 +128,13 @@ impl Partition {
     }
 
     /// Looks up the idempotent producer of a batch, if this replica leads.
-    fn look_up_producer(&self, state: &State, offer: Offer<'_>) -> Option<(ProducerStamp, ProducerLookup)> {
+    fn look_up_producer(
+        &self,
+        state: &State,
+        incoming: IncomingBatch<'_>,
+    ) -> Option<(ProducerStamp, ProducerLookup)> {
         let RoleState::Leader(_) = state.role else { return None };
-        let stamp = producer_of(offer.head)?;
+        let stamp = producer_of(incoming.head)?;
         Some((stamp, self.log.look_up_producer(stamp)?))
     }
 
@@ -138,21 +142,21 @@ impl Partition {
     fn append(
         &self,
         state: &mut State,
-        offer: Offer<'_>,
+        incoming: IncomingBatch<'_>,
         verdict: Verdict,
         sender: Sender<'_>,
         deferred: &mut DeferredActions,
-    ) -> Result<Appended, ServeError> {
-        let fence = self.pass_fence(state, offer.head, offer.leader_epoch)?;
-        let target = self.check_takes_batch(state, offer)?;
+    ) -> Result<AppendedBatch, ServeError> {
+        let fence = self.pass_fence(state, incoming.head, incoming.leader_epoch)?;
+        let target = self.check_takes_batch(state, incoming)?;
         if let FenceCheck::Repeated(first_copy) = fence {
-            return Ok(first_copy.answer_again(target.log_start));
+            return Ok(first_copy.respond_again(target.log_start));
         }
         match verdict {
-            Verdict::Checked(batches) => self.write(state, offer, batches, sender, target, deferred),
+            Verdict::Checked(batches) => self.write(state, incoming, batches, sender, target, deferred),
             Verdict::Doubtful(batches, retry) => {
                 // The log reports refused ids only after it has checked the producer's sequence.
-                match self.write(state, offer, batches, sender, target, deferred) {
+                match self.write(state, incoming, batches, sender, target, deferred) {
                     Err(ServeError::InvalidRecords(_)) => Err(retry),
                     written => written,
                 }
@@ -163,12 +167,16 @@ impl Partition {
     }
 
     /// Checks that this replica leads, and that its replicas and its disk allow an append.
-    fn check_takes_batch(&self, state: &State, offer: Offer<'_>) -> Result<Target, ServeError> {
-        let leading = self.leading(state, offer.leader_epoch)?;
+    fn check_takes_batch(
+        &self,
+        state: &State,
+        incoming: IncomingBatch<'_>,
+    ) -> Result<AppendTarget, ServeError> {
+        let leading = self.leading(state, incoming.leader_epoch)?;
         if self.is_cut_off() {
             return Err(ServeError::CutOff);
         }
-        match leading.core.check_produce(offer.acks) {
+        match leading.core.check_produce(incoming.acks) {
             Ok(()) => {}
             // Disks fill together, and followers with a full one leave the ISR: the disk is the cause to name.
             Err(ProduceRefusal::NotEnoughReplicas { .. }) if self.context.store.is_full() => {
@@ -180,26 +188,27 @@ impl Partition {
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
-        self.check_duplicates_are_known(&state.repair, offer.head)?;
-        Ok(Target { epoch, log_start })
+        self.check_duplicates_are_known(&state.repair, incoming.head)?;
+        Ok(AppendTarget { epoch, log_start })
     }
 
     /// Hands checked batches to the log, after the markers that must precede them.
     fn write(
         &self,
         state: &mut State,
-        offer: Offer<'_>,
+        incoming: IncomingBatch<'_>,
         batches: CheckedBatches,
         sender: Sender<'_>,
-        target: Target,
+        target: AppendTarget,
         deferred: &mut DeferredActions,
-    ) -> Result<Appended, ServeError> {
+    ) -> Result<AppendedBatch, ServeError> {
         if let Some(stamp) = batches.transactional() {
             let transaction = sender.scope.transaction.as_ref();
             let admitted = self.transaction_writer(state, deferred).admit_to_transaction(stamp, transaction);
             if let Err(refusal) = admitted {
-                let first_copy = repetition(&self.log, offer.head, transaction, &refusal).ok_or(refusal)?;
-                return Ok(first_copy.answer_again(target.log_start));
+                let first_copy =
+                    repetition(&self.log, incoming.head, transaction, &refusal).ok_or(refusal)?;
+                return Ok(first_copy.respond_again(target.log_start));
             }
         }
         self.admit_new_producer(state, sender)?;
@@ -208,7 +217,7 @@ impl Partition {
             Ok(outcome) => outcome,
             Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) => {
                 let first_copy = FirstCopy { base_offset, last_offset, log_append_time };
-                return Ok(first_copy.answer_again(target.log_start));
+                return Ok(first_copy.respond_again(target.log_start));
             }
             Err(error) => return Err(self.append_error(error)),
         };
@@ -217,10 +226,10 @@ impl Partition {
         if outcome.written {
             let records = (end.0 - outcome.base_offset.0) as u64;
             let new_records = records.saturating_sub(outcome.repeats.len() as u64);
-            self.meters.produced.add(new_records, offer.batch_bytes);
+            self.meters.produced.add(new_records, incoming.batch_bytes);
             self.log_grew(state, end, deferred);
         }
-        Ok(Appended { response: produced(outcome, target.log_start), end })
+        Ok(AppendedBatch { response: produced(outcome, target.log_start), end })
     }
 
     /// Checks that the log has room for a new producer, and that its batch overtakes no earlier one.
@@ -270,20 +279,20 @@ impl Partition {
 }
 
 impl State {
-    /// Answers at once if the batch is as durable as `acks` asks for. Otherwise the leader keeps it waiting.
-    pub(super) fn answer_when_durable(
+    /// Responds at once if the batch is as durable as `acks` asks for. Otherwise the leader keeps it waiting.
+    pub(super) fn respond_when_durable(
         &mut self,
-        appended: Appended,
+        appended: AppendedBatch,
         acks: Acks,
         deadline_ms: u64,
         completion: Completion,
         deferred: &mut DeferredActions,
     ) {
-        let Appended { response, end } = appended;
+        let AppendedBatch { response, end } = appended;
         if let RoleState::Leader(leading) = &mut self.role
             && !leading.core.is_acknowledged(acks, end)
         {
-            leading.wait(acks, Waiting::new(end, response, deadline_ms, completion));
+            leading.wait(acks, PendingProduce::new(end, response, deadline_ms, completion));
         } else {
             deferred.done.push((completion, Ok(response)));
         }
@@ -314,7 +323,7 @@ impl FirstCopy {
     }
 
     /// The response waits until the first copy is durable, like the response to the first request.
-    fn answer_again(self, log_start: Offset) -> Appended {
+    fn respond_again(self, log_start: Offset) -> AppendedBatch {
         let response = Produced {
             base_offset: self.base_offset,
             log_append_time_ms: self.log_append_time,
@@ -322,7 +331,7 @@ impl FirstCopy {
             duplicate: true,
             repeats: Vec::new(),
         };
-        Appended { response, end: self.last_offset.plus(1) }
+        AppendedBatch { response, end: self.last_offset.plus(1) }
     }
 }
 
@@ -363,7 +372,7 @@ struct CallState {
     results: Vec<Option<ProduceResult>>,
     missing: usize,
     done: Option<OnDone>,
-    unanswered: Option<Unanswered>,
+    unanswered: Option<UnansweredPermit>,
 }
 
 impl ProduceCall {
@@ -381,7 +390,7 @@ impl ProduceCall {
     }
 
     /// Keeps the batches counted until all have their results.
-    pub fn count_as(&self, unanswered: Unanswered) {
+    pub fn count_as(&self, unanswered: UnansweredPermit) {
         self.state.lock().unanswered = Some(unanswered);
     }
 
@@ -436,7 +445,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn a_request_is_answered_when_all_batches_have_results_in_request_order() {
+    fn a_request_completes_when_all_batches_have_results_in_request_order() {
         let (tx, rx) = mpsc::channel();
         let call = ProduceCall::new(2, Box::new(move |results| tx.send(results).unwrap()));
         let produced = |at| Produced {

@@ -139,7 +139,7 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
             continue;
         }
         let store = context.store.clone();
-        let changed = read_until_stopped(&context, move || store.examine_doubts()).await;
+        let changed = read_until_stopped(&context, move || store.recheck_suspect_logs()).await;
         for partition in changed.into_iter().flatten().filter_map(|tp| broker.partition(tp)) {
             partition.check_for_damage();
         }

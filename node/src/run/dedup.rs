@@ -17,12 +17,12 @@ use std::time::Duration;
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
 /// Interval between searches for partitions with keys to read, while any topic has a `dedup.key`.
-const LOOK: Duration = Duration::from_millis(200);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between saves.
 const SAVE_MS: u64 = 1_000;
 
 pub async fn keep_keys(context: Arc<Context>, broker: Arc<Broker>, session: Arc<Session>) {
-    let mut interval = every(LOOK);
+    let mut interval = every(SEARCH_INTERVAL);
     let mut saved_at = 0;
     while context.unless_stopping(interval.tick()).await.is_some() {
         let partitions = broker.keyed_partitions();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! store ─▶ raft ─▶ peer listener ─▶ enter the cluster ─▶ register ─▶ metadata ─▶ roles
-//!                  gRPC listener (answers "not ready" until then)      session ─▶ unfenced
+//!                  gRPC listener (returns "not ready" until then)      session ─▶ unfenced
 //!                  Kafka listener (refuses connections until registered)
 //! ```
 
@@ -57,8 +57,8 @@ use strandline_wire::peer::peer_server::PeerServer;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Time for open requests to be answered when the node stops.
-const LAST_ANSWERS: Duration = Duration::from_millis(200);
+/// Time for open requests to complete when the node stops.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Leadership is transferred within this fraction of `shutdown.timeout.ms`. HTTP requests have had the same
 /// time before, and the data directory is closed in the rest.
 const HAND_OVER_SHARE: u32 = 3;
@@ -121,7 +121,7 @@ async fn run_node(
         tracing::warn!("{warning}");
     }
     let connect = tls.connector(env.connect());
-    net::strangers::warn_if_open(&config);
+    net::open_access::warn_if_open(&config);
     let store_config = store_config(&config, &*env);
     let (store, report) = Store::open(disk.clone(), &config.data_dir, store_config, &*workers, TIME_UNKNOWN)
         .map_err(|error| cannot_open(&error, &config, &*env))?;
@@ -155,7 +155,7 @@ async fn run_node(
     });
     tasks.spawn("peer listener", serve_peers(&service, &gate, peer_listener, gateways));
     sockets.serve(&tasks, &service, gateway_connections);
-    tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
+    tasks.spawn("logins", access::keep_current(context.access.clone(), stopping.clone()));
     tasks.spawn("settings", settings::follow(context.clone()));
 
     let observed = context.clone();
@@ -451,7 +451,7 @@ async fn until_stopped(
 ) {
     let stopped = async {
         stopping.cancelled().await;
-        tokio::time::sleep(LAST_ANSWERS).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
         biased;

@@ -1,7 +1,7 @@
-//! Operations that need a right on the cluster: elections and reassignments, quotas and settings, users and
+//! Operations that need a permission on the cluster: elections and reassignments, quotas and settings, users and
 //! access rules.
 //!
-//! A front checks the right once for a whole request, with the constants here; gRPC does so before it reads the
+//! A front checks the permission once for a whole request, with the constants here; gRPC does so before it reads the
 //! request. The controller then decides on elections, reassignments and quotas.
 
 use super::Caller;
@@ -17,17 +17,17 @@ use strandline_metadata::quotas::{self, QuotaEntity, QuotaName};
 use strandline_metadata::version::ACCESS_CONTROL_SINCE;
 use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
 
-/// The right to elect leaders and to reassign replicas.
+/// The permission to elect leaders and to reassign replicas.
 pub const MOVE_PARTITIONS: AclOperation = AclOperation::Alter;
-/// The right to list reassignments.
+/// The permission to list reassignments.
 pub const LIST_MOVES: AclOperation = AclOperation::Describe;
-/// The right to read quotas and the settings of nodes.
+/// The permission to read quotas and the settings of nodes.
 pub const READ_SETTINGS: AclOperation = AclOperation::DescribeConfigs;
-/// The right to change quotas and the settings of nodes.
+/// The permission to change quotas and the settings of nodes.
 pub const ALTER_SETTINGS: AclOperation = AclOperation::AlterConfigs;
-/// The right to list users and access rules.
+/// The permission to list users and access rules.
 pub const READ_ACCESS: AclOperation = AclOperation::Describe;
-/// The right to change users and access rules.
+/// The permission to change users and access rules.
 pub const ALTER_ACCESS: AclOperation = AclOperation::Alter;
 
 /// Refuses `things` while the cluster uses a metadata version before `since`.

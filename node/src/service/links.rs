@@ -1,10 +1,10 @@
-//! Operations on links to other clusters. Nodes connect where a link tells them, so every order needs the right to
-//! alter the cluster. Records that only one side has also need the right on their topic.
+//! Operations on links to other clusters. Nodes connect where a link tells them, so every order needs the permission to
+//! alter the cluster. Records that only one side has also need the permission on their topic.
 
 use super::Caller;
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::link::steer::{check, nodes, orders, records, status};
+use crate::link::control::{check, nodes, orders, records, status};
 use crate::link::{Links, compare};
 use std::sync::Arc;
 use strandline_metadata::AclOperation;
@@ -14,13 +14,13 @@ use strandline_wire::v1;
 const AUDITED_TOPICS: usize = 20;
 
 impl Caller {
-    /// Checks the right for an order, and tells the audit log what it does.
+    /// Checks the permission for an order, and tells the audit log what it does.
     fn order(&self, change: &str) -> Result<&Arc<Links>, ServeError> {
         self.may_for(AclOperation::Alter, Resource::Cluster, change)?;
         self.service.ready().map(|()| &self.service.links)
     }
 
-    /// Works without a majority unless the request wants a confirmed answer.
+    /// Works without a majority unless the request wants a confirmed response.
     pub async fn link_status(
         &self,
         request: v1::LinkStatusRequest,

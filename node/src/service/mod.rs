@@ -1,5 +1,5 @@
 //! The operations of clients, the same for both protocols. A front decodes a request, calls a method of
-//! [`Caller`] and encodes the result; rights, checks, quotas and the choice of error are here.
+//! [`Caller`] and encodes the result; permissions, checks, quotas and the choice of error are here.
 //!
 //! ```text
 //! front/kafka ─┐                                             ┌─▶ partition (Broker)
@@ -8,19 +8,19 @@
 //! ```
 //!
 //! Invariants
-//! - A right on a topic is checked on the topic that is then served. An id that the image does not have is an
+//! - A permission on a topic is checked on the topic that is then served. An id that the image does not have is an
 //!   error, because a newer image may have it.
-//! - A client without the right gets the same error whether or not a topic of that name exists.
+//! - A client without the permission gets the same error whether or not a topic of that name exists.
 //!
-//! Two checks start in the fronts. A right on the cluster is checked once for a request. Produce and fetch remember
-//! their decisions for each connection or stream until the ACLs change.
+//! Two checks start in the fronts. A permission on the cluster is checked once for a request. Produce and fetch
+//! remember their decisions for each connection or stream until the ACLs change.
 //!
 //! The protocols differ on purpose in these points, which stay in the fronts:
 //!
 //! | Operation | Kafka | gRPC |
 //! |---|---|---|
 //! | Quotas | throttles after the response; refuses at a debt of 30 s | waits before the request; refuses at a debt of 8 s; a fetch returns at most one second's bytes |
-//! | Fetch | checks rights before each read, and for a whole session when the rules change | checks rights when the request arrives |
+//! | Fetch | checks permissions before each read, and for a whole session when the rules change | checks permissions when the request arrives |
 //! | List offsets | reports the leader epoch of the record | reports the current leader epoch |
 //! | Delete records | refused for topics that are only compacted | allowed, because restoring a backup needs it |
 //! | Commit a negative offset | stored and returned | refused; a stored one counts as none |

@@ -5,7 +5,7 @@
 //! holds with any number of connections.
 
 use super::Caller;
-use crate::access::quota::{MAX_MUTE, Traffic, Turn};
+use crate::access::quota::{MAX_MUTE, QuotaDelay, Traffic};
 use crate::error::ServeError;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,20 +25,20 @@ impl Overdraft {
     pub const STEP: Duration = Duration::from_millis(500);
 
     /// Counts a write, unless the debt is beyond [`MAX_MUTE`].
-    pub fn admit(&mut self, caller: &Caller, bytes: usize) -> Result<Turn, ServeError> {
-        let turn = caller.admit(Traffic::Produced, bytes, MAX_MUTE)?;
+    pub fn admit(&mut self, caller: &Caller, bytes: usize) -> Result<QuotaDelay, ServeError> {
+        let quota_delay = caller.admit(Traffic::Produced, bytes, MAX_MUTE)?;
         self.has_written |= bytes > 0;
-        Ok(turn)
+        Ok(quota_delay)
     }
 
     /// Counts a write that [`admit`](Self::admit) has refused. Call [`repay`](Self::repay) before the next one.
-    pub fn draw(&mut self, caller: &Caller, bytes: usize) -> Result<Turn, ServeError> {
+    pub fn draw(&mut self, caller: &Caller, bytes: usize) -> Result<QuotaDelay, ServeError> {
         let limit = if self.has_written { Duration::MAX } else { Self::MAX_DEBT };
-        let turn = caller.admit(Traffic::Produced, bytes, limit)?;
+        let quota_delay = caller.admit(Traffic::Produced, bytes, limit)?;
         self.has_written = true;
         self.owed =
             Some((caller.clone(), Instant::now() + caller.debt(Traffic::Produced).saturating_sub(MAX_MUTE)));
-        Ok(turn)
+        Ok(quota_delay)
     }
 
     /// Longest time that [`repay`](Self::repay) takes, if there is something to repay.

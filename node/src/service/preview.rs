@@ -22,12 +22,12 @@ impl Caller {
         self.service.controller.preview_topic(name, set, unset).await
     }
 
-    /// Needs the same right as [`alter_settings`](Self::alter_settings), which the front checks.
+    /// Needs the same permission as [`alter_settings`](Self::alter_settings), which the front checks.
     pub async fn preview_settings(&self, change: SettingsChange) -> Result<(Arc<Image>, Image), ServeError> {
         settings::preview(self.context(), change).await
     }
 
-    /// Returns every key of a topic with its value in force in this image. Checks no right.
+    /// Returns every key of a topic with its value in force in this image. Checks no permission.
     pub fn values_in(&self, image: &Image, topic: &Topic) -> Vec<TopicValue> {
         let first = TopicPartition { topic: topic.id, partition: PartitionId(0) };
         let replication = image.partition(first).map_or(1, |partition| partition.target_replication());

@@ -118,7 +118,7 @@ impl<'a> FetchWait<'a> {
     }
 }
 
-/// The response to a question for an offset.
+/// The result of an offset lookup.
 pub struct ListedOffset {
     /// `None` if there is no record at or after the timestamp.
     pub offset: Option<Offset>,
@@ -129,8 +129,8 @@ pub struct ListedOffset {
     pub partition: Arc<Partition>,
 }
 
-/// This node's replicas of a topic on which the client has a right. The right is checked once for all partitions
-/// of a request, because a check may write an audit line and copy a name of any length.
+/// This node's replicas of a topic on which the client has a permission. The permission is checked once for all
+/// partitions of a request, because a check may write an audit line and copy a name of any length.
 #[derive(Clone, Copy)]
 pub struct Replicas<'a> {
     service: &'a Service,
@@ -166,7 +166,7 @@ impl Replicas<'_> {
 }
 
 impl Caller {
-    /// Checks a right on a topic, and returns this node's replicas of it.
+    /// Checks a permission on a topic, and returns this node's replicas of it.
     pub fn replicas(&self, operation: AclOperation, topic: TopicRef<'_>) -> Result<Replicas<'_>, ServeError> {
         let topic = self.topic(&self.context().image(), operation, topic)?.id;
         Ok(Replicas { service: &self.service, topic })
@@ -175,7 +175,7 @@ impl Caller {
     /// Returns id and epoch for an idempotent producer. A producer whose state was lost gets the next epoch under
     /// its id, and after the last epoch a new id (KIP-360).
     pub async fn init_producer_id(&self, id: i64, epoch: i32) -> Result<(i64, i16), ServeError> {
-        // As in Kafka since 2.8 (KIP-679), the right to write to some topic is enough.
+        // As in Kafka since 2.8 (KIP-679), the permission to write to some topic is enough.
         if !self.context().access.allows_any_topic(self.identity(), Write) {
             self.may(IdempotentWrite, Resource::Cluster)?;
         }

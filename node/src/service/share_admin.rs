@@ -1,4 +1,5 @@
-//! Administration of share groups, and the settings of groups. Any node answers, and the rights are Kafka's.
+//! Administration of share groups, and the settings of groups. Any node serves these requests, and the permissions are
+//! Kafka's.
 
 use super::{Caller, TopicRef};
 use crate::access::Resource;
@@ -30,9 +31,9 @@ pub struct ShareGroupListing {
 pub struct ShareGroupDescription {
     /// The image with the group and its members.
     pub image: Arc<Image>,
-    /// Those with progress that the client may describe, sorted by topic name and number.
+    /// The partitions with progress that the client may describe, sorted by topic name and number.
     pub partitions: Vec<SharePartition>,
-    /// `None` if a leader has not answered, or if the client may not describe the dead-letter topic.
+    /// `None` if a leader has not responded, or if the client may not describe the dead-letter topic.
     pub dead_jobs: Option<DeadJobs>,
 }
 
@@ -44,7 +45,7 @@ pub struct SharePartition {
     pub leader_epoch: LeaderEpoch,
     /// All records below it are finished.
     pub start_offset: Offset,
-    /// `None` if no leader has answered.
+    /// `None` if no leader has responded.
     pub status: Option<QueueStatus>,
 }
 
@@ -204,19 +205,19 @@ impl Caller {
         self.change_group(Command::AlterGroupConfigs { group: group.into(), set, unset }).await
     }
 
-    /// Checks the right to set the progress of a group.
+    /// Checks the permission to set the progress of a group.
     pub async fn begin_share_reset<'a>(&'a self, group: &'a str) -> Result<ShareChange<'a>, ServeError> {
         Ok(ShareChange { caller: self, group, image: self.image_for(Read, group).await? })
     }
 
-    /// Checks the right to delete progress of a share group, and that the group exists.
+    /// Checks the permission to delete progress of a share group, and that the group exists.
     pub async fn begin_share_deletion<'a>(&'a self, group: &'a str) -> Result<ShareChange<'a>, ServeError> {
         let image = self.image_for(Delete, group).await?;
         image.share_group(group).ok_or(ServeError::Rejected(Rejection::UnknownGroup))?;
         Ok(ShareChange { caller: self, group, image })
     }
 
-    /// Checks a right on a group and the group's id, and returns the newest image.
+    /// Checks a permission on a group and the group's id, and returns the newest image.
     async fn image_for(&self, operation: AclOperation, group: &str) -> Result<Arc<Image>, ServeError> {
         self.may(operation, Resource::Group(group))?;
         check_group_id(group).map_err(ServeError::InvalidRequest)?;
@@ -240,11 +241,11 @@ impl Caller {
     }
 }
 
-/// A change of progress, for which the client has the right on the group. The group must have no members.
+/// A change of progress, for which the client has the permission on the group. The group must have no members.
 pub struct ShareChange<'a> {
     caller: &'a Caller,
     group: &'a str,
-    /// The image in which partitions are found and rights are checked.
+    /// The image in which partitions are found and permissions are checked.
     pub image: Arc<Image>,
 }
 
@@ -317,8 +318,8 @@ impl ShareChange<'_> {
         let group = self.group.into();
         let changes = changes.into_iter().collect();
         let seen = self.image.index;
-        let now_ms = self.caller.context().clock.wall_ms();
-        self.caller.change_group(Command::ResetShareProgress { group, changes, seen, now_ms }).await
+        let wall_ms = self.caller.context().clock.wall_ms();
+        self.caller.change_group(Command::ResetShareProgress { group, changes, seen, now_ms: wall_ms }).await
     }
 }
 

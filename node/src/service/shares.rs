@@ -6,7 +6,7 @@ use crate::access::Resource;
 use crate::access::quota::Traffic;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use crate::share::{Acknowledged, Acknowledgements, Receive, Received};
+use crate::share::{Acknowledgements, PendingAcknowledgements, Receive, ReceiveResult};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl Service {
 
 impl Caller {
     /// Locks records for the client, or waits for some. Cancel safe.
-    pub async fn receive(&self, mut request: Receive) -> Result<Received, ServeError> {
+    pub async fn receive(&self, mut request: Receive) -> Result<ReceiveResult, ServeError> {
         let context = self.context();
         self.service.queues_ready()?;
         self.may(Read, Resource::Group(&request.group))?;
@@ -132,7 +132,7 @@ impl Caller {
         group: &Arc<str>,
         tp: TopicPartition,
         mut acknowledgements: Acknowledgements,
-    ) -> Result<Acknowledged, ServeError> {
+    ) -> Result<PendingAcknowledgements, ServeError> {
         self.service.queues_ready()?;
         self.may(Read, Resource::Group(group))?;
         let image = self.context().image();
@@ -163,7 +163,7 @@ impl Caller {
         self.service.shares.acknowledge(group, tp, acknowledgements).await
     }
 
-    /// Applies an operator's decision about one record, and returns its earlier state. The rights are those
+    /// Applies an operator's decision about one record, and returns its earlier state. The permissions are those
     /// of a reset.
     pub async fn settle_job(
         &self,

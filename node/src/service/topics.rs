@@ -4,7 +4,7 @@ use super::{Caller, TopicRef};
 use crate::access::Resource;
 use crate::config::TopicValue;
 use crate::controller::settings::Settings;
-use crate::controller::{Created, NewTopic};
+use crate::controller::{CreatedTopic, NewTopic};
 use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Caller {
             .filter(|topic| self.sees_topic(&topic.name))
     }
 
-    /// Checks the right to create topics in the cluster, or else this one.
+    /// Checks the permission to create topics in the cluster, or else this one.
     pub fn may_create(&self, name: &str) -> Result<(), ServeError> {
         match self.sees(Create, Resource::Cluster) {
             true => self.may_for(Create, Resource::Cluster, &format!("topic {name}")),
@@ -42,7 +42,7 @@ impl Caller {
     }
 
     /// Creates a topic. With `may_grow`, it starts with fewer replicas if the cluster has too few nodes.
-    pub async fn create_topic(&self, new: NewTopic, may_grow: bool) -> Result<Created, ServeError> {
+    pub async fn create_topic(&self, new: NewTopic, may_grow: bool) -> Result<CreatedTopic, ServeError> {
         self.may_create(&new.name)?;
         match may_grow {
             true => self.service.controller.create_growing_topic(new).await,
@@ -85,7 +85,8 @@ impl Caller {
 
     /// Deletes a topic and returns it.
     pub async fn delete_topic(&self, topic: TopicRef<'_>) -> Result<Arc<Topic>, ServeError> {
-        // The right comes first, so that a client without it cannot cause a Raft read for each topic that it names.
+        // The permission comes first, so that a client without it cannot cause a Raft read for each topic that it
+        // names.
         match topic {
             TopicRef::Name(name) => self.may(Delete, Resource::Topic(name))?,
             TopicRef::Id(_) => self.topic(&self.context().image(), Delete, topic).map(drop)?,

@@ -1,16 +1,16 @@
 //! Room in the journal: the one queue in which produce requests, replication and links wait while the disk is behind.
 //!
 //! ```text
-//!   ask ─▶ queue ─ its turn, and it fits ─▶ reserved ─ appended, Room dropped ─▶ journal ─ flush ─▶ free
+//!   ask ─▶ queue ─ its turn, and it fits ─▶ reserved ─ appended, then dropped ─▶ journal ─ flush ─▶ free
 //! ```
 //!
 //! The *backlog* is the sum of the reserved bytes and of those that the journal has not made durable.
-//! `produce.inflight.max.bytes` bounds it. Only this node's own work lowers it: a [`Room`] is never kept while waiting
-//! for another node or for a client.
+//! `produce.inflight.max.bytes` bounds it. Only this node's own work lowers it: a [`RoomReservation`] is never kept
+//! while waiting for another node or for a client.
 //!
-//! Restores and dead letters ask here too. A request takes its room after its transaction is verified, and gives it up
-//! before it waits for a schema. A write that is larger than three quarters of the room counts as that much until it is
-//! appended.
+//! Restores and dead letters use this queue too. A request takes its room after its transaction is verified, and gives
+//! it up before it waits for a schema. A write that is larger than three quarters of the room counts as that much until
+//! it is appended.
 //!
 //! A follower asks for room when a message has arrived. It reads no further message meanwhile, but goes on
 //! acknowledging. Once three eighths of the room are in use, it asks its leader for more bulk only after its flush, or
@@ -23,10 +23,10 @@
 mod queue;
 mod usage;
 
-pub use queue::Lane;
+pub use queue::WriteClass;
 
 use parking_lot::Mutex;
-use queue::{Queue, Turn, Write};
+use queue::{Queue, Rank, Write};
 use std::sync::Arc;
 use strandline_limits::Owner;
 use tokio::sync::oneshot;
@@ -37,9 +37,9 @@ type PendingBytes = Box<dyn Fn() -> usize + Send + Sync>;
 
 /// The queue of one node.
 #[derive(Clone)]
-pub struct JournalRoom(Arc<Shared>);
+pub struct JournalRoom(Arc<Inner>);
 
-struct Shared {
+struct Inner {
     capacity_bytes: usize,
     pending_bytes: PendingBytes,
     /// Taken before the journal's lock.
@@ -47,7 +47,7 @@ struct Shared {
 }
 
 struct State {
-    /// Each write has the sender that tells its [`Room`] of the grant.
+    /// Each write has the sender that tells its [`RoomReservation`] of the grant.
     queue: Queue<oneshot::Sender<()>>,
     reserved_bytes: usize,
     /// Counted only under load, so that other writes do not pay for it.
@@ -55,16 +55,16 @@ struct State {
 }
 
 /// A write's place in the queue, and then its part of the backlog. Drop it as soon as the batches are appended.
-pub struct Room {
-    shared: Arc<Shared>,
+pub struct RoomReservation {
+    shared: Arc<Inner>,
     reserved_bytes: usize,
     /// `None` once the caller knows that the room is granted.
     wait: Option<Wait>,
 }
 
 struct Wait {
-    lane: Lane,
-    turn: Turn,
+    class: WriteClass,
+    rank: Rank,
     granted: oneshot::Receiver<()>,
 }
 
@@ -74,13 +74,14 @@ impl JournalRoom {
         let usage = RecentUsage::new(capacity_bytes);
         let state = State { queue: Queue::new(), reserved_bytes: 0, usage };
         let pending_bytes = Box::new(pending_bytes);
-        JournalRoom(Arc::new(Shared { capacity_bytes, pending_bytes, state: Mutex::new(state) }))
+        JournalRoom(Arc::new(Inner { capacity_bytes, pending_bytes, state: Mutex::new(state) }))
     }
 
-    /// Asks for room for `bytes`. Await [`Room::granted`] before appending them.
-    pub fn ask(&self, lane: Lane, owner: Owner, bytes: usize) -> Room {
+    /// Asks for room for `bytes`. Await [`RoomReservation::granted`] before appending them.
+    pub fn ask(&self, class: WriteClass, owner: Owner, bytes: usize) -> RoomReservation {
         let shared = &self.0;
-        let mut room = Room { shared: shared.clone(), reserved_bytes: shared.reservation(bytes), wait: None };
+        let mut room =
+            RoomReservation { shared: shared.clone(), reserved_bytes: shared.reservation(bytes), wait: None };
         if bytes == 0 {
             return room;
         }
@@ -91,13 +92,13 @@ impl JournalRoom {
             return room;
         }
         let (sender, granted) = oneshot::channel();
-        let turn = state.queue.push(lane, owner, Write { bytes, value: sender });
+        let rank = state.queue.push(class, owner, Write { bytes, value: sender });
         shared.grant(&mut state);
-        room.wait = Some(Wait { lane, turn, granted });
+        room.wait = Some(Wait { class, rank, granted });
         room
     }
 
-    /// Hands the room that a flush has freed to the writes that wait.
+    /// Grants the room that a flush has freed to the waiting writes.
     pub fn flushed(&self) {
         self.0.grant(&mut self.0.state.lock());
     }
@@ -115,7 +116,7 @@ impl JournalRoom {
     }
 }
 
-impl Shared {
+impl Inner {
     fn backlog_bytes(&self, state: &State) -> usize {
         state.reserved_bytes + (self.pending_bytes)()
     }
@@ -152,13 +153,13 @@ impl Shared {
                 return;
             };
             self.reserve(state, &owner, write.bytes, backlog_bytes);
-            // A `Room` leaves the queue before it drops its receiver.
+            // A `RoomReservation` leaves the queue before it drops its receiver.
             let _ = write.value.send(());
         }
     }
 }
 
-impl Room {
+impl RoomReservation {
     /// Waits until the bytes may be appended. Cancel safe: the place in the queue is kept.
     pub async fn granted(&mut self) {
         if let Some(wait) = &mut self.wait {
@@ -168,14 +169,14 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for RoomReservation {
     fn drop(&mut self) {
         if self.reserved_bytes == 0 {
             return;
         }
         let mut state = self.shared.state.lock();
         let was_waiting = match &self.wait {
-            Some(wait) => state.queue.remove(wait.lane, wait.turn),
+            Some(wait) => state.queue.remove(wait.class, wait.rank),
             None => false,
         };
         if !was_waiting {
@@ -185,7 +186,7 @@ impl Drop for Room {
     }
 }
 
-impl std::fmt::Debug for Room {
+impl std::fmt::Debug for RoomReservation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Room({} bytes)", self.reserved_bytes)
     }
@@ -206,18 +207,18 @@ mod tests {
         (JournalRoom::new(64 * MIB, move || gauge.load(Ordering::Relaxed)), pending)
     }
 
-    fn ask(journal: &JournalRoom, owner: u64, bytes: usize) -> Room {
-        journal.ask(Lane::of_request(bytes), Owner::Node(owner), bytes)
+    fn ask(journal: &JournalRoom, owner: u64, bytes: usize) -> RoomReservation {
+        journal.ask(WriteClass::of_request(bytes), Owner::Node(owner), bytes)
     }
 
-    fn is_granted(room: &mut Room) -> bool {
+    fn is_granted(room: &mut RoomReservation) -> bool {
         room.granted().now_or_never().is_some()
     }
 
     #[test]
     fn a_small_write_finds_room_while_bulk_waits_for_a_flush() {
         let (journal, _) = journal(0);
-        let mut bulk: Vec<Room> = (0..100).map(|_| ask(&journal, 1, MIB)).collect();
+        let mut bulk: Vec<RoomReservation> = (0..100).map(|_| ask(&journal, 1, MIB)).collect();
         assert_eq!(bulk.iter_mut().map(is_granted).filter(|is_granted| *is_granted).count(), 63);
         assert!(is_granted(&mut ask(&journal, 2, 1000)));
         assert_eq!(journal.largest_owner(), Some(Owner::Node(1)));

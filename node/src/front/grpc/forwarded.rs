@@ -14,10 +14,10 @@
 //! | the rule of a route | It refuses before the body is read, and guards what the gateway serves from memory |
 //! | the topic of each written record | All callers share the producers' batches |
 //! | the poll of a consumer | It has fetched ahead |
-//! | ingested events | A tenant has no right on the pipeline's topics |
+//! | ingested events | A tenant has no permission on the pipeline's topics |
 //! | lists and new topics, below metadata version 13 or beside a node without ACLs | Such a node may ignore the caller |
 
-use crate::access::{Door, Gateway, Identity, Resource};
+use crate::access::{Gateway, Identity, Protocol, Resource};
 use crate::error::ServeError;
 use crate::service::Caller;
 use base64::Engine;
@@ -49,7 +49,7 @@ pub fn user(gateway: &Caller, headers: &HeaderMap) -> Result<Option<Identity>, S
     Ok(Some(Identity {
         principal: named.principal.into(),
         gateway: Some(Arc::new(gateway)),
-        ..Identity::anonymous(&named.host).at(Door::Http)
+        ..Identity::anonymous(&named.host).with_protocol(Protocol::Http)
     }))
 }
 

@@ -110,7 +110,7 @@ pub async fn sync(caller: &Caller, request: SyncGroupRequest) -> Result<SyncGrou
     Ok(SyncGroupResponse { error: None, assignment, protocol: response.protocol.to_string() })
 }
 
-/// Finds the partition of an offset, and checks the offset and the right on its topic.
+/// Finds the partition of an offset, and checks the offset and the permission on its topic.
 pub fn offset_to_commit<'a>(
     change: &OffsetChange<'_>,
     wanted: &'a OffsetCommitPartition,

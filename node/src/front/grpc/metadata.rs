@@ -1,8 +1,8 @@
 //! Metadata and cluster status, from this node's image.
 
 use super::MAX_LISTED;
-use super::answer::Reply;
 use super::convert::{self, topic_id_bytes};
+use super::response::Reply;
 use crate::config::ListenerProtocol;
 use crate::service::{Caller, Service, TopicRef};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
-use super::answer::Answers;
 use super::login::split;
-use super::{Answer, Out, configs, convert, metadata};
+use super::response::Respond;
+use super::{ResponseStream, RpcResult, configs, convert, metadata};
 use crate::access::Resource;
 use crate::context::Context;
 use crate::controller::settings::{Settings, SettingsChange};
@@ -32,7 +32,7 @@ pub struct OperationsFront {
     pub service: Arc<Service>,
 }
 
-impl Answers for OperationsFront {
+impl Respond for OperationsFront {
     fn error(&self, error: &ServeError) -> v1::Error {
         let mut wire = in_words(self.service.context(), error);
         convert::add_address(&self.service, &mut wire);
@@ -61,8 +61,8 @@ impl OperationsFront {
         }
     }
 
-    fn moves(&self, ordered: Result<Vec<Move>, ServeError>) -> Answer<MovesResponse> {
-        self.answer(
+    fn moves(&self, ordered: Result<Vec<Move>, ServeError>) -> RpcResult<MovesResponse> {
+        self.respond(
             ordered.map(|moves| MovesResponse { error: None, moves: moves.iter().map(wire_move).collect() }),
         )
     }
@@ -133,11 +133,14 @@ fn shortfalls(caller: &Caller, image: &Image) -> Vec<Shortfall> {
 }
 
 impl Operations for OperationsFront {
-    async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
+    async fn describe_nodes(
+        &self,
+        request: Request<DescribeNodesRequest>,
+    ) -> RpcResult<DescribeNodesResponse> {
         let (caller, DescribeNodesRequest { figures, shortfalls: wants_shortfalls }) = split(request);
         let image = match self.image() {
             Ok(image) => image,
-            Err(error) => return self.answer(Err(error)),
+            Err(error) => return self.respond(Err(error)),
         };
         let context = self.service.context();
         let asked = image.brokers.values().map(|broker| {
@@ -179,12 +182,12 @@ impl Operations for OperationsFront {
     async fn describe_bottlenecks(
         &self,
         request: Request<DescribeBottlenecksRequest>,
-    ) -> Answer<DescribeBottlenecksResponse> {
+    ) -> RpcResult<DescribeBottlenecksResponse> {
         let (caller, DescribeBottlenecksRequest { topics, group }) = split(request);
-        self.answer(caller.describe_bottlenecks(&topics, group.as_deref()).await)
+        self.respond(caller.describe_bottlenecks(&topics, group.as_deref()).await)
     }
 
-    async fn set_replication(&self, request: Request<SetReplicationRequest>) -> Answer<MovesResponse> {
+    async fn set_replication(&self, request: Request<SetReplicationRequest>) -> RpcResult<MovesResponse> {
         let SetReplicationRequest { topic, partition, replicas, dry_run } = request.into_inner();
         self.moves(self.service.controller.set_replication(&topic, partition, replicas, dry_run).await)
     }
@@ -192,9 +195,9 @@ impl Operations for OperationsFront {
     async fn describe_replication(
         &self,
         request: Request<DescribeReplicationRequest>,
-    ) -> Answer<DescribeReplicationResponse> {
+    ) -> RpcResult<DescribeReplicationResponse> {
         let (caller, DescribeReplicationRequest { topics: names }) = split(request);
-        self.answer(self.image().map(|image| {
+        self.respond(self.image().map(|image| {
             let mut topics: Vec<_> = match names.is_empty() {
                 true => image.topics.values().collect(),
                 false => metadata::distinct(&names).filter_map(|name| image.topic_by_name(name)).collect(),
@@ -207,13 +210,13 @@ impl Operations for OperationsFront {
         }))
     }
 
-    async fn rebalance(&self, request: Request<RebalanceRequest>) -> Answer<MovesResponse> {
+    async fn rebalance(&self, request: Request<RebalanceRequest>) -> RpcResult<MovesResponse> {
         self.moves(self.service.controller.rebalance(request.into_inner().dry_run).await)
     }
 
-    async fn list_moves(&self, request: Request<ListMovesRequest>) -> Answer<ListMovesResponse> {
+    async fn list_moves(&self, request: Request<ListMovesRequest>) -> RpcResult<ListMovesResponse> {
         if let Err(error) = self.service.ready() {
-            return self.answer(Err(error));
+            return self.respond(Err(error));
         }
         let moves = self.service.controller.moves().await.into_iter().map(|progress| MoveProgress {
             r#move: Some(wire_move(&progress.change)),
@@ -226,16 +229,16 @@ impl Operations for OperationsFront {
         let moves = moves.collect();
         let (caller, request) = split(request);
         let waits = self.service.controller.waits(request, &|topic| caller.sees_topic(topic)).await;
-        self.answer(waits.map(|waits| ListMovesResponse { error: None, moves, balancing, waits }))
+        self.respond(waits.map(|waits| ListMovesResponse { error: None, moves, balancing, waits }))
     }
 
-    async fn cancel_moves(&self, request: Request<CancelMovesRequest>) -> Answer<CancelMovesResponse> {
+    async fn cancel_moves(&self, request: Request<CancelMovesRequest>) -> RpcResult<CancelMovesResponse> {
         let topic = Some(request.into_inner().topic).filter(|topic| !topic.is_empty());
         let cancelled = self.service.controller.cancel_moves(topic.as_deref()).await;
-        self.answer(cancelled.map(|count| CancelMovesResponse { error: None, cancelled: count as u32 }))
+        self.respond(cancelled.map(|count| CancelMovesResponse { error: None, cancelled: count as u32 }))
     }
 
-    async fn elect(&self, request: Request<ElectRequest>) -> Answer<AdminResponse> {
+    async fn elect(&self, request: Request<ElectRequest>) -> RpcResult<AdminResponse> {
         let ElectRequest { topic, partition, to, unclean, empty } = request.into_inner();
         let to = (to != 0).then_some(BrokerId(to));
         let tp = match self.partition(&topic, partition).await {
@@ -252,7 +255,7 @@ impl Operations for OperationsFront {
     async fn describe_election(
         &self,
         request: Request<DescribeElectionRequest>,
-    ) -> Answer<DescribeElectionResponse> {
+    ) -> RpcResult<DescribeElectionResponse> {
         let DescribeElectionRequest { topic, partition } = request.into_inner();
         let described = async {
             let choices =
@@ -265,23 +268,23 @@ impl Operations for OperationsFront {
             });
             Ok(DescribeElectionResponse { error: None, choices: choices.collect() })
         };
-        self.answer(described.await)
+        self.respond(described.await)
     }
 
-    async fn accept_loss(&self, request: Request<AcceptLossRequest>) -> Answer<AcceptLossResponse> {
+    async fn accept_loss(&self, request: Request<AcceptLossRequest>) -> RpcResult<AcceptLossResponse> {
         let AcceptLossRequest { topic, partition, dry_run } = request.into_inner();
-        self.answer(match self.partition(&topic, partition).await {
+        self.respond(match self.partition(&topic, partition).await {
             Ok(tp) => repair::accept_loss(self.service.context(), tp, dry_run).await,
             Err(error) => Err(error),
         })
     }
 
-    async fn cordon(&self, request: Request<CordonRequest>) -> Answer<AdminResponse> {
+    async fn cordon(&self, request: Request<CordonRequest>) -> RpcResult<AdminResponse> {
         let CordonRequest { node_id, cordoned } = request.into_inner();
         self.done(self.service.controller.cordon(BrokerId(node_id), cordoned).await)
     }
 
-    async fn drain(&self, request: Request<DrainRequest>) -> Answer<MovesResponse> {
+    async fn drain(&self, request: Request<DrainRequest>) -> RpcResult<MovesResponse> {
         let DrainRequest { node_id, leaders_only, undo, dry_run } = request.into_inner();
         let node = BrokerId(node_id);
         self.moves(match undo {
@@ -290,11 +293,14 @@ impl Operations for OperationsFront {
         })
     }
 
-    async fn drain_progress(&self, request: Request<DrainProgressRequest>) -> Answer<DrainProgressResponse> {
+    async fn drain_progress(
+        &self,
+        request: Request<DrainProgressRequest>,
+    ) -> RpcResult<DrainProgressResponse> {
         let node = BrokerId(request.into_inner().node_id);
         // An older image could show a node as empty that has got replicas since.
         if let Err(error) = self.newest_image().await {
-            return self.answer(Err(error));
+            return self.respond(Err(error));
         }
         let progress = self.service.controller.drain_progress(node).await;
         Ok(Response::new(DrainProgressResponse {
@@ -306,8 +312,8 @@ impl Operations for OperationsFront {
         }))
     }
 
-    async fn list_settings(&self, _: Request<ListSettingsRequest>) -> Answer<ListSettingsResponse> {
-        self.answer(self.service.newest_image().await.map(|image| {
+    async fn list_settings(&self, _: Request<ListSettingsRequest>) -> RpcResult<ListSettingsResponse> {
+        self.respond(self.service.newest_image().await.map(|image| {
             let settings = image.node_configs.iter().flat_map(|(node, values)| {
                 values.iter().map(move |(key, value)| NodeSetting {
                     node_id: node.map(|id| id.0),
@@ -319,26 +325,26 @@ impl Operations for OperationsFront {
         }))
     }
 
-    async fn alter_settings(&self, request: Request<AlterSettingsRequest>) -> Answer<AdminResponse> {
+    async fn alter_settings(&self, request: Request<AlterSettingsRequest>) -> RpcResult<AdminResponse> {
         let (caller, AlterSettingsRequest { node_id, set, unset }) = split(request);
         let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: false };
         self.done(caller.alter_settings(change).await)
     }
 
-    async fn preview_settings(&self, request: Request<AlterSettingsRequest>) -> Answer<PreviewResponse> {
+    async fn preview_settings(&self, request: Request<AlterSettingsRequest>) -> RpcResult<PreviewResponse> {
         let (caller, AlterSettingsRequest { node_id, set, unset }) = split(request);
         let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: true };
         let images = caller.preview_settings(change).await;
-        self.answer(images.map(|(before, after)| configs::of_cluster(&caller, [&*before, &after])))
+        self.respond(images.map(|(before, after)| configs::of_cluster(&caller, [&*before, &after])))
     }
 
-    async fn preview_topic_configs(&self, request: Request<AlterTopicRequest>) -> Answer<PreviewResponse> {
+    async fn preview_topic_configs(&self, request: Request<AlterTopicRequest>) -> RpcResult<PreviewResponse> {
         let (caller, AlterTopicRequest { name, set, unset }) = split(request);
         let images = caller.preview_topic(&name, set, unset).await;
-        self.answer(images.map(|(before, after)| configs::of_topic(&caller, &name, [&*before, &after])))
+        self.respond(images.map(|(before, after)| configs::of_topic(&caller, &name, [&*before, &after])))
     }
 
-    async fn replace_node(&self, request: Request<ReplaceNodeRequest>) -> Answer<MovesResponse> {
+    async fn replace_node(&self, request: Request<ReplaceNodeRequest>) -> RpcResult<MovesResponse> {
         let ReplaceNodeRequest { node_id, with, dry_run } = request.into_inner();
         let with = (with != 0 && with != node_id).then_some(BrokerId(with));
         self.moves(self.service.controller.replace(BrokerId(node_id), &[], with, dry_run).await)
@@ -351,7 +357,7 @@ pub fn remove_node(
     controller: Arc<Controller>,
     context: Arc<Context>,
     id: BrokerId,
-) -> Out<RemoveNodeProgress> {
+) -> ResponseStream<RemoveNodeProgress> {
     let (client, progress) = mpsc::channel(4);
     crate::env::spawn(async move {
         let stopping = context.stopping.clone();

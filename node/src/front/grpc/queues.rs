@@ -1,9 +1,9 @@
 //! The SDK's service for work queues.
 
-use super::answer::{Answer, Answers};
 use super::fetch::{DEFAULT_MAX_BYTES, MAX_BYTES};
 use super::fetch_body::{self, Placeholder};
 use super::login::split;
+use super::response::{Respond, RpcResult};
 use super::{check_listed, convert};
 use crate::error::ServeError;
 use crate::net::Remote;
@@ -33,7 +33,7 @@ pub struct QueuesFront {
     pub service: Arc<Service>,
 }
 
-impl Answers for QueuesFront {
+impl Respond for QueuesFront {
     fn error(&self, error: &ServeError) -> v1::Error {
         convert::redirect(&self.service, error)
     }
@@ -79,7 +79,7 @@ impl QueuesFront {
 impl Queues for QueuesFront {
     type ReceiveStream = Placeholder<ReceiveResponse>;
 
-    async fn receive(&self, request: Request<Streaming<ReceiveRequest>>) -> Answer<Self::ReceiveStream> {
+    async fn receive(&self, request: Request<Streaming<ReceiveRequest>>) -> RpcResult<Self::ReceiveStream> {
         let connection = request.extensions().get::<Remote>().map(|remote| remote.disconnect.clone());
         let (caller, mut requests) = split(request);
         let request = timeout(STREAM_TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
@@ -98,7 +98,7 @@ impl Queues for QueuesFront {
         Ok(fetch_body::respond_once(response, memory, closed))
     }
 
-    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Answer<AcknowledgeResponse> {
+    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> RpcResult<AcknowledgeResponse> {
         let (caller, request) = split(request);
         let saved = async {
             check_listed(request.acknowledgements.len(), "acknowledgements")?;
@@ -110,10 +110,10 @@ impl Queues for QueuesFront {
             let results = results.into_iter().map(|result| result.err().map(|error| self.error(&error)));
             Ok(AcknowledgeResponse { error: None, results: results.map(Option::unwrap_or_default).collect() })
         };
-        self.answer(saved.await)
+        self.respond(saved.await)
     }
 
-    async fn settle_job(&self, request: Request<SettleJobRequest>) -> Answer<SettleJobResponse> {
+    async fn settle_job(&self, request: Request<SettleJobRequest>) -> RpcResult<SettleJobResponse> {
         use settle_job_request::Action;
         let (caller, request) = split(request);
         let settled = async {
@@ -131,11 +131,11 @@ impl Queues for QueuesFront {
             let before = caller.settle_job(&group, tp, offset, action, request.validate_only).await?;
             Ok(SettleJobResponse { error: None, before: Some(before) })
         };
-        self.answer(settled.await)
+        self.respond(settled.await)
     }
 
-    async fn list_queues(&self, request: Request<ListQueuesRequest>) -> Answer<ListQueuesResponse> {
-        self.answer(split(request).0.list_share_groups().await.map(|groups| {
+    async fn list_queues(&self, request: Request<ListQueuesRequest>) -> RpcResult<ListQueuesResponse> {
+        self.respond(split(request).0.list_share_groups().await.map(|groups| {
             let queues = groups.into_iter().map(|listed| QueueListing {
                 group: listed.group.to_string(),
                 members: listed.members as u32,
@@ -148,7 +148,7 @@ impl Queues for QueuesFront {
     async fn describe_queues(
         &self,
         request: Request<DescribeQueuesRequest>,
-    ) -> Answer<DescribeQueuesResponse> {
+    ) -> RpcResult<DescribeQueuesResponse> {
         let (caller, request) = split(request);
         let described = async {
             check_listed(request.groups.len(), "groups")?;
@@ -162,15 +162,15 @@ impl Queues for QueuesFront {
             }
             Ok(DescribeQueuesResponse { error: None, queues })
         };
-        self.answer(described.await)
+        self.respond(described.await)
     }
 
-    async fn create_queue(&self, request: Request<CreateQueueRequest>) -> Answer<AdminResponse> {
+    async fn create_queue(&self, request: Request<CreateQueueRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(caller.create_share_group(&request.group, request.defaults).await)
     }
 
-    async fn delete_queue(&self, request: Request<QueueRequest>) -> Answer<AdminResponse> {
+    async fn delete_queue(&self, request: Request<QueueRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(caller.delete_share_group(&request.group).await)
     }
@@ -178,8 +178,8 @@ impl Queues for QueuesFront {
     async fn list_group_configs(
         &self,
         request: Request<ListQueuesRequest>,
-    ) -> Answer<ListGroupConfigsResponse> {
-        self.answer(split(request).0.list_group_configs().await.map(|groups| {
+    ) -> RpcResult<ListGroupConfigsResponse> {
+        self.respond(split(request).0.list_group_configs().await.map(|groups| {
             let groups = groups.into_iter().map(|(group, configs)| ConfiguredGroup {
                 group: group.to_string(),
                 configs: configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
@@ -191,9 +191,9 @@ impl Queues for QueuesFront {
     async fn describe_group_configs(
         &self,
         request: Request<QueueRequest>,
-    ) -> Answer<DescribeGroupConfigsResponse> {
+    ) -> RpcResult<DescribeGroupConfigsResponse> {
         let (caller, request) = split(request);
-        self.answer(caller.group_configs(&request.group).await.map(|mut values| {
+        self.respond(caller.group_configs(&request.group).await.map(|mut values| {
             // Clients show these as the settings of a queue, and backups need all that are set.
             values.retain(|value| {
                 value.is_set || !value.name.starts_with(strandline_metadata::share::CONSUMER_PREFIX)
@@ -208,12 +208,15 @@ impl Queues for QueuesFront {
         }))
     }
 
-    async fn alter_group_configs(&self, request: Request<AlterGroupConfigsRequest>) -> Answer<AdminResponse> {
+    async fn alter_group_configs(
+        &self,
+        request: Request<AlterGroupConfigsRequest>,
+    ) -> RpcResult<AdminResponse> {
         let (caller, AlterGroupConfigsRequest { group, set, unset }) = split(request);
         self.done(caller.alter_group_configs(&group, set, unset, false).await)
     }
 
-    async fn reset_queue(&self, request: Request<ResetQueueRequest>) -> Answer<AdminResponse> {
+    async fn reset_queue(&self, request: Request<ResetQueueRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         let reset = async {
             check_listed(request.offsets.len(), "partitions")?;
@@ -231,7 +234,7 @@ impl Queues for QueuesFront {
     async fn delete_queue_offsets(
         &self,
         request: Request<DeleteQueueOffsetsRequest>,
-    ) -> Answer<AdminResponse> {
+    ) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         let deleted = async {
             check_listed(request.topics.len(), "topics")?;
@@ -243,9 +246,9 @@ impl Queues for QueuesFront {
         self.done(deleted.await)
     }
 
-    async fn export_queue(&self, request: Request<QueueRequest>) -> Answer<ExportQueueResponse> {
+    async fn export_queue(&self, request: Request<QueueRequest>) -> RpcResult<ExportQueueResponse> {
         let (caller, QueueRequest { group }) = split(request);
-        self.answer(caller.export_share_progress(&group).await.map(|(image, partitions)| {
+        self.respond(caller.export_share_progress(&group).await.map(|(image, partitions)| {
             let partitions = partitions.into_iter().filter_map(|tp| {
                 Some(QueueProgress {
                     topic: image.topics.get(&tp.topic)?.name.to_string(),
@@ -257,7 +260,7 @@ impl Queues for QueuesFront {
         }))
     }
 
-    async fn import_queue(&self, request: Request<ImportQueueRequest>) -> Answer<AdminResponse> {
+    async fn import_queue(&self, request: Request<ImportQueueRequest>) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         let imported = async {
             check_listed(request.partitions.len(), "partitions")?;

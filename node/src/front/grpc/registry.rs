@@ -2,13 +2,13 @@
 
 use super::access::gateway_caller;
 use super::login::Login;
-use super::{Answer, convert};
+use super::{RpcResult, convert};
 use crate::access::{Identity, Resource};
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::registry::{
-    Call, Code, Content, Deleted, Entry, ListRequest, ReadRequest, Reference, Registration, RegistryError,
-    Rows, ScopeEdit, ScopeView, Selection, Selector, key,
+    Call, Code, Content, DeletedFilter, Entry, ListRequest, ReadRequest, Reference, Registration,
+    RegistryError, Rows, ScopeEdit, ScopeView, Selection, Selector, key,
 };
 use std::sync::Arc;
 use strandline_limits::{ClientName, Owner};
@@ -20,7 +20,7 @@ use tonic::{Request, Response};
 
 /// Code of a refused login in Confluent's API.
 const UNAUTHENTICATED: u32 = 40101;
-/// Code of a missing right in Confluent's API.
+/// Code of a missing permission in Confluent's API.
 const DENIED: u32 = 40301;
 
 pub struct RegistryFront {
@@ -33,9 +33,9 @@ struct Failure {
     registry_code: u32,
 }
 
-/// Answers a request with a method of [`RegistryFront`]. Every response has the fields of [`Failure`].
+/// Serves a request with a method of [`RegistryFront`]. Every response has the fields of [`Failure`].
 macro_rules! serve {
-    ($front:ident . $method:ident($request:ident), $name:literal, $answer:ident) => {{
+    ($front:ident . $method:ident($request:ident), $name:literal, $response:ident) => {{
         let mut request = $request;
         let login = Login::take(&mut request);
         let mut request = request.into_inner();
@@ -44,7 +44,7 @@ macro_rules! serve {
             Ok(call) => $method(&call, request).await.map_err(|error| $front.failure(error)),
             Err(failure) => Err(failure),
         };
-        Ok(Response::new(served.unwrap_or_else(|failure| $answer {
+        Ok(Response::new(served.unwrap_or_else(|failure| $response {
             error: Some(failure.error),
             registry_code: failure.registry_code,
             ..Default::default()
@@ -53,30 +53,33 @@ macro_rules! serve {
 }
 
 impl Registry for RegistryFront {
-    async fn get_schema(&self, request: Request<GetSchemaRequest>) -> Answer<GetSchemaResponse> {
+    async fn get_schema(&self, request: Request<GetSchemaRequest>) -> RpcResult<GetSchemaResponse> {
         serve!(self.get(request), "GetSchema", GetSchemaResponse)
     }
 
     async fn register_schema(
         &self,
         request: Request<RegisterSchemaRequest>,
-    ) -> Answer<RegisterSchemaResponse> {
+    ) -> RpcResult<RegisterSchemaResponse> {
         serve!(self.register(request), "RegisterSchema", RegisterSchemaResponse)
     }
 
-    async fn check_schema(&self, request: Request<CheckSchemaRequest>) -> Answer<CheckSchemaResponse> {
+    async fn check_schema(&self, request: Request<CheckSchemaRequest>) -> RpcResult<CheckSchemaResponse> {
         serve!(self.check(request), "CheckSchema", CheckSchemaResponse)
     }
 
-    async fn list_registry(&self, request: Request<ListRegistryRequest>) -> Answer<ListRegistryResponse> {
+    async fn list_registry(&self, request: Request<ListRegistryRequest>) -> RpcResult<ListRegistryResponse> {
         serve!(self.list(request), "ListRegistry", ListRegistryResponse)
     }
 
-    async fn delete_schemas(&self, request: Request<DeleteSchemasRequest>) -> Answer<DeleteSchemasResponse> {
+    async fn delete_schemas(
+        &self,
+        request: Request<DeleteSchemasRequest>,
+    ) -> RpcResult<DeleteSchemasResponse> {
         serve!(self.delete(request), "DeleteSchemas", DeleteSchemasResponse)
     }
 
-    async fn scope(&self, request: Request<RegistryScopeRequest>) -> Answer<RegistryScopeResponse> {
+    async fn scope(&self, request: Request<RegistryScopeRequest>) -> RpcResult<RegistryScopeResponse> {
         serve!(self.scope(request), "Scope", RegistryScopeResponse)
     }
 }
@@ -90,7 +93,7 @@ fn client_behind_gateway(identity: &Identity) -> Owner {
 }
 
 impl RegistryFront {
-    /// Establishes whose rights count: those of the client, or those of the caller `behind` a gateway.
+    /// Determines whose permissions apply: the client's, or those of the caller `behind` a gateway.
     async fn call<'a>(
         &'a self,
         login: &Login,
@@ -216,9 +219,9 @@ async fn list(call: &Call<'_>, request: ListRegistryRequest) -> Result<ListRegis
             RegistryRows::MaxIds => Rows::MaxIds,
         },
         deleted: match DeletedVersions::try_from(request.deleted).map_err(unknown)? {
-            DeletedVersions::Without => Deleted::Without,
-            DeletedVersions::With => Deleted::With,
-            DeletedVersions::Only => Deleted::Only,
+            DeletedVersions::Without => DeletedFilter::Without,
+            DeletedVersions::With => DeletedFilter::With,
+            DeletedVersions::Only => DeletedFilter::Only,
         },
         selection: match request.of {
             None | Some(Of::WholeName(false)) => Selection::Prefix,

@@ -33,7 +33,7 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         }
         sleep(UPLOADS_PAUSE).await;
     }
-    caller.turn_to_write(request.batches.len(), MAX_THROTTLE, None, std::future::pending()).await?;
+    caller.admit_write(request.batches.len(), MAX_THROTTLE, None, std::future::pending()).await?;
     let room = caller.service.journal_room(caller.name(), request.batches.len(), Some(partition.tp()));
     let room = tokio::time::timeout(timeout_of(request.timeout_ms), room).await;
     let room = room.map_err(|_| ServeError::JournalFull)?;

@@ -1,27 +1,27 @@
-//! The methods of the gRPC services, and the right on the cluster that each needs.
+//! The methods of the gRPC services, and the permission on the cluster that each needs.
 //! [`LoginLayer`](super::LoginLayer) checks it before the request is read, and refuses a method without a row.
 //! The row also names the method in the metrics and the audit log.
 //!
-//! Rights on topics, groups and transactional ids depend on the request.
+//! Permissions on topics, groups and transactional ids depend on the request.
 //! [`crate::service`] checks them, for both protocols.
 
 use crate::service::cluster::{
     ALTER_ACCESS, ALTER_SETTINGS, LIST_MOVES, MOVE_PARTITIONS, READ_ACCESS, READ_SETTINGS,
 };
-use Needs::{Cluster, Login};
+use Requirement::{Cluster, Login};
 use strandline_metadata::AclOperation::{self, Alter, ClusterAction, Describe};
 
-/// The condition for reading a request.
+/// The permission that a client needs before its request is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
-    /// Any client that the cluster lets in.
+pub enum Requirement {
+    /// Any client that the cluster admits.
     Login,
     /// The operation on the cluster.
     Cluster(AclOperation),
 }
 
-/// Methods and what they need. The comments name Kafka's request that needs the same right.
-const TABLE: &[(&str, &[(&str, Needs)])] = &[
+/// Methods and what they need. The comments name Kafka's request that needs the same permission.
+const TABLE: &[(&str, &[(&str, Requirement)])] = &[
     (
         "strandline.v1.Strandline",
         &[
@@ -90,7 +90,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         &[
             ("WhoAmI", Login),
             ("ListUsers", Cluster(READ_ACCESS)),
-            // The hashes allow to guess passwords at leisure, so only those get them who can set every password.
+            // The hashes allow offline guessing of passwords, so they go only to users who can set every password.
             ("ExportUsers", Cluster(ALTER_ACCESS)),
             ("PutUser", Cluster(ALTER_ACCESS)),
             ("DeleteUser", Cluster(ALTER_ACCESS)),
@@ -104,7 +104,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         ],
     ),
     (
-        // The rights depend on aliases, topics and references, so `crate::registry` checks them.
+        // The permissions depend on aliases, topics and references, so `crate::registry` checks them.
         "strandline.v1.Registry",
         &[
             ("GetSchema", Login),
@@ -128,7 +128,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         ],
     ),
     (
-        // The service checks the right on the cluster, and names the order in the audit log.
+        // The service checks the permission on the cluster, and names the order in the audit log.
         "strandline.v1.Links",
         &[
             ("CheckLink", Login),
@@ -173,7 +173,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
 ];
 
 /// Returns the name of the method at `path`, such as `/strandline.v1.Strandline/Fetch`, and what it needs.
-pub fn find(path: &str) -> Option<(&'static str, Needs)> {
+pub fn find(path: &str) -> Option<(&'static str, Requirement)> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let (_, methods) = TABLE.iter().find(|(name, _)| *name == service)?;
     methods.iter().find(|(name, _)| *name == method).copied()

@@ -1,7 +1,7 @@
 //! The SDK's service for transactions. It always uses the flow of `transaction.version` 2 (KIP-890).
 
-use super::answer::{Answer, Answers};
 use super::login::split;
+use super::response::{Respond, RpcResult};
 use super::{check_listed, convert, groups};
 use crate::error::ServeError;
 use crate::service::transactions::{
@@ -19,15 +19,15 @@ pub struct TransactionsFront {
     pub service: Arc<Service>,
 }
 
-impl Answers for TransactionsFront {
+impl Respond for TransactionsFront {
     fn error(&self, error: &ServeError) -> v1::Error {
         convert::redirect(&self.service, error)
     }
 }
 
 impl TransactionsFront {
-    fn continued(&self, reply: Result<TransactionReply, ServeError>) -> Answer<ProducerResponse> {
-        self.answer(reply.map(|reply| ProducerResponse {
+    fn continued(&self, reply: Result<TransactionReply, ServeError>) -> RpcResult<ProducerResponse> {
+        self.respond(reply.map(|reply| ProducerResponse {
             error: None,
             identity: Some(wire_identity(reply.identity)),
             metadata_leader: self.service.context().raft.leader().map(|(id, _)| id),
@@ -36,7 +36,7 @@ impl TransactionsFront {
 }
 
 impl Transactions for TransactionsFront {
-    async fn begin_producer(&self, request: Request<BeginProducerRequest>) -> Answer<ProducerResponse> {
+    async fn begin_producer(&self, request: Request<BeginProducerRequest>) -> RpcResult<ProducerResponse> {
         let (caller, request) = split(request);
         let begun = async {
             let current = request.current.map(identity).transpose()?;
@@ -50,12 +50,12 @@ impl Transactions for TransactionsFront {
     async fn add_transaction_offsets(
         &self,
         request: Request<AddTransactionOffsetsRequest>,
-    ) -> Answer<AdminResponse> {
+    ) -> RpcResult<AdminResponse> {
         let (caller, request) = split(request);
         self.done(add_offsets(&caller, request).await)
     }
 
-    async fn end_transaction(&self, request: Request<EndTransactionRequest>) -> Answer<ProducerResponse> {
+    async fn end_transaction(&self, request: Request<EndTransactionRequest>) -> RpcResult<ProducerResponse> {
         let (caller, request) = split(request);
         let outcome =
             if request.commit { TransactionOutcome::Committed } else { TransactionOutcome::Aborted };
@@ -68,26 +68,26 @@ impl Transactions for TransactionsFront {
     async fn list_transactions(
         &self,
         request: Request<ListTransactionsRequest>,
-    ) -> Answer<TransactionsResponse> {
+    ) -> RpcResult<TransactionsResponse> {
         let (caller, request) = split(request);
-        self.answer(list(&caller, request).await)
+        self.respond(list(&caller, request).await)
     }
 
     async fn describe_transaction(
         &self,
         request: Request<DescribeTransactionRequest>,
-    ) -> Answer<TransactionsResponse> {
+    ) -> RpcResult<TransactionsResponse> {
         let (caller, request) = split(request);
-        self.answer(describe(&caller, &request.transactional_id).await)
+        self.respond(describe(&caller, &request.transactional_id).await)
     }
 
     async fn abort_transaction(
         &self,
         request: Request<AbortTransactionRequest>,
-    ) -> Answer<AbortTransactionResponse> {
+    ) -> RpcResult<AbortTransactionResponse> {
         let (caller, request) = split(request);
         let aborted = caller.abort_transaction(&request.transactional_id).await;
-        self.answer(aborted.map(|was_open| AbortTransactionResponse { error: None, was_open }))
+        self.respond(aborted.map(|was_open| AbortTransactionResponse { error: None, was_open }))
     }
 }
 

@@ -1,11 +1,11 @@
 //! One Kafka request: its header, the decoding of its body and the encoding of its response.
 
 use super::KafkaFront;
-use super::answer::Answer;
-use super::late::Connection;
-use super::requests::{self, Served};
+use super::encoded_response::EncodedResponse;
+use super::late_requests::Connection;
+use super::requests::{self, SupportedApi};
 use super::shape::{self, ShapeError};
-use crate::access::{LoginError, Rights};
+use crate::access::{LoginError, Permissions};
 use crate::front::receiving::SMALL_REQUEST_BYTES;
 use crate::service::Caller;
 use bytes::{Buf, Bytes};
@@ -65,7 +65,7 @@ fn name_of(key: i16) -> String {
 
 fn versions_of(key: i16) -> String {
     requests::find(key)
-        .map(|served| format!(", versions {} to {} are", served.min, served.max))
+        .map(|supported| format!(", versions {} to {} are", supported.min, supported.max))
         .unwrap_or_default()
 }
 
@@ -81,18 +81,18 @@ impl<Q: Decodable> Decode for Q {
 }
 
 /// A response of `kafka-protocol`, or one that was encoded by hand.
-pub trait IntoAnswer {
-    fn into_answer(self, call: &Call) -> Result<Answer, Refusal>;
+pub trait IntoResponse {
+    fn into_response(self, call: &Call) -> Result<EncodedResponse, Refusal>;
 }
 
-impl<R: Encodable + HeaderVersion + 'static> IntoAnswer for R {
-    fn into_answer(self, call: &Call) -> Result<Answer, Refusal> {
+impl<R: Encodable + HeaderVersion + 'static> IntoResponse for R {
+    fn into_response(self, call: &Call) -> Result<EncodedResponse, Refusal> {
         call.encode(&self)
     }
 }
 
-impl IntoAnswer for Answer {
-    fn into_answer(self, _: &Call) -> Result<Answer, Refusal> {
+impl IntoResponse for EncodedResponse {
+    fn into_response(self, _: &Call) -> Result<EncodedResponse, Refusal> {
         Ok(self)
     }
 }
@@ -105,7 +105,7 @@ pub struct Call {
     caller: Caller,
     correlation: i32,
     /// `None` for an ApiVersions request of an unknown, newer version.
-    served: Option<&'static Served>,
+    supported: Option<&'static SupportedApi>,
     body: Bytes,
 }
 
@@ -119,15 +119,15 @@ impl std::ops::Deref for Call {
 
 impl Call {
     pub fn key(&self) -> Option<ApiKey> {
-        self.served.map(|served| served.key)
+        self.supported.map(|supported| supported.key)
     }
 
     /// Decodes the request after its counts were checked. Bytes in it are slices of the frame.
     pub fn decode<Q: Decode>(&self) -> Result<Q, Refusal> {
-        let served = self.served.expect("the one request without a row is not decoded");
-        let key = served.key;
+        let supported = self.supported.expect("the one request without a row is not decoded");
+        let key = supported.key;
         let version = self.version;
-        served.check(version, &self.body).map_err(|error| Refusal::Shape { key, version, error })?;
+        supported.check(version, &self.body).map_err(|error| Refusal::Shape { key, version, error })?;
         Q::from_body(&mut self.body.clone(), version).map_err(|error| Refusal::Malformed {
             key,
             version,
@@ -142,11 +142,14 @@ impl Call {
 
     /// The estimated memory for serving a costly request. Others have none, and neither has one that `decode` refuses.
     pub fn costly_bytes(&self) -> Option<usize> {
-        let served = self.served.filter(|_| self.body.len() > SMALL_REQUEST_BYTES)?;
-        served.check(self.version, &self.body).ok()?.costly_bytes()
+        let supported = self.supported.filter(|_| self.body.len() > SMALL_REQUEST_BYTES)?;
+        supported.check(self.version, &self.body).ok()?.costly_bytes()
     }
 
-    pub fn encode<R: Encodable + HeaderVersion + 'static>(&self, response: &R) -> Result<Answer, Refusal> {
+    pub fn encode<R: Encodable + HeaderVersion + 'static>(
+        &self,
+        response: &R,
+    ) -> Result<EncodedResponse, Refusal> {
         self.connection.referrals.note(response);
         self.encode_as(response, self.version)
     }
@@ -155,8 +158,8 @@ impl Call {
         &self,
         response: &R,
         version: i16,
-    ) -> Result<Answer, Refusal> {
-        let mut bytes = Answer::begin();
+    ) -> Result<EncodedResponse, Refusal> {
+        let mut bytes = EncodedResponse::begin();
         let key = self.key().unwrap_or(ApiKey::ApiVersions);
         let failed = |error: String| {
             tracing::error!(?key, version, %error, "cannot encode a response");
@@ -165,7 +168,7 @@ impl Call {
         let header = ResponseHeader::default().with_correlation_id(self.correlation);
         header.encode(&mut bytes, R::header_version(version)).map_err(|error| failed(error.to_string()))?;
         response.encode(&mut bytes, version).map_err(|error| failed(error.to_string()))?;
-        Ok(Answer::new(bytes, Vec::new()))
+        Ok(EncodedResponse::new(bytes, Vec::new()))
     }
 
     /// Correlation id, for responses that are encoded by hand.
@@ -177,7 +180,7 @@ impl Call {
     pub fn parse(
         front: &Arc<KafkaFront>,
         connection: &Arc<Connection>,
-        rights: &Arc<Rights>,
+        permissions: &Arc<Permissions>,
         mut frame: Bytes,
     ) -> Result<Call, Refusal> {
         if frame.len() < 8 {
@@ -186,23 +189,23 @@ impl Call {
         let key = frame.get_i16();
         let version = frame.get_i16();
         let correlation = frame.get_i32();
-        let call = |served: Option<&'static Served>, client_id: &[u8], body| Call {
+        let call = |supported: Option<&'static SupportedApi>, client_id: &[u8], body| Call {
             front: front.clone(),
             version,
             connection: connection.clone(),
             caller: Caller {
                 service: front.service.clone(),
-                rights: rights.clone(),
+                permissions: permissions.clone(),
                 client_id: String::from_utf8_lossy(client_id).into(),
-                request: served.map_or("", |served| served.name),
-                documented: Some(served.map_or(&[], |served| served.rights)),
+                request: supported.map_or("", |supported| supported.name),
+                documented: Some(supported.map_or(&[], |supported| supported.permissions)),
             },
             correlation,
-            served,
+            supported,
             body,
         };
-        let served = requests::find(key).filter(|served| served.has(version));
-        let Some(served) = served else {
+        let supported = requests::find(key).filter(|supported| supported.has(version));
+        let Some(supported) = supported else {
             return match key == ApiKey::ApiVersions as i16 {
                 true => Ok(call(None, b"", Bytes::new())),
                 false => Err(Refusal::NotServed { key, version }),
@@ -221,24 +224,24 @@ impl Call {
                 frame.split_to(len)
             }
         };
-        if served.is_flexible(version) {
+        if supported.is_flexible(version) {
             let left = shape::skip_tags(&frame).map_err(|_| Refusal::Header)?.len();
             frame.advance(frame.len() - left);
         }
-        Ok(call(Some(served), &client_id, frame))
+        Ok(call(Some(supported), &client_id, frame))
     }
 }
 
 /// A response in the queue, in the order of the requests.
-pub enum Pending {
-    Ready(Answer),
+pub enum PendingResponse {
+    Ready(EncodedResponse),
     /// Arrives when the batches are durable. If the sender is dropped without a value, the connection ends.
-    Later(oneshot::Receiver<DeferredAnswer>),
+    Later(oneshot::Receiver<DeferredResponse>),
 }
 
 /// Result of a produce request.
-pub enum DeferredAnswer {
-    Answer(Answer),
+pub enum DeferredResponse {
+    Encoded(EncodedResponse),
     /// `acks=0`: the client expects no response.
     Nothing,
     /// `acks=0` and an error: closing the connection is the only way to report it.

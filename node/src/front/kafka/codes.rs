@@ -80,7 +80,7 @@ fn response_error(error: &ServeError) -> ResponseError {
     }
 }
 
-/// Returns the error code for a missing right on a resource.
+/// Returns the error code for a missing permission on a resource.
 pub fn denied(resource: ResourceType) -> ResponseError {
     match resource {
         ResourceType::Topic => TopicAuthorizationFailed,

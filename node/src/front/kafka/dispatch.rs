@@ -1,8 +1,8 @@
 //! Starts the handler of a request, with its meters and span.
 
-use super::answer::Answer;
 use super::api;
 use super::call::{Call, Refusal};
+use super::encoded_response::EncodedResponse;
 use super::{requests, versions};
 use crate::front::spans;
 use futures::future::BoxFuture;
@@ -13,7 +13,10 @@ use tracing::Instrument;
 
 /// Handles Fetch. The second value is the time for which the client is throttled after the response.
 /// A long poll ends early when `memory_wanted` completes.
-pub async fn fetch(call: Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answer, Duration), Refusal> {
+pub async fn fetch(
+    call: Call,
+    memory_wanted: BoxFuture<'_, ()>,
+) -> Result<(EncodedResponse, Duration), Refusal> {
     let began = Instant::now();
     let (response, throttled) = api::fetch::fetch(&call, memory_wanted).await?;
     let meters = &call.context().meters.kafka.fetch;
@@ -23,7 +26,7 @@ pub async fn fetch(call: Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answ
 }
 
 /// Handles every request except Produce and Fetch. Those alone throttle a client, so the second value is zero.
-pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
+pub async fn handle(call: Call) -> Result<(EncodedResponse, Duration), Refusal> {
     let Some(key) = call.key() else {
         // Every client understands version 0 (KIP-511).
         let unsupported = ResponseError::UnsupportedVersion.code();
@@ -32,5 +35,5 @@ pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
     };
     call.context().meters.kafka.called(key);
     let span = spans::call("kafka", || format!("{key:?}"));
-    Ok((requests::answer(&call, key).instrument(span).await?, Duration::ZERO))
+    Ok((requests::respond(&call, key).instrument(span).await?, Duration::ZERO))
 }

@@ -5,7 +5,7 @@
 //!         read at the leader's log end, and the client has been sent its offsets
 //!   due ─────────────────────────────────────────────────────────────────────────▶ settled
 //!       ◀─────────────────────────────────────────────────────────────────────────
-//!         the partition wakes the entry's waiter; a new position; other rights
+//!         the partition wakes the entry's waiter; a new position; other permissions
 //! ```
 //!
 //! Invariant: a settled entry's waiter was registered before its last read. So a read that is left out would return
@@ -18,7 +18,7 @@
 //! Long polls end at shared times (`Clock::shared_deadline`). One wake-up then serves many of them, and their next
 //! requests arrive together.
 
-use crate::access::Rights;
+use crate::access::Permissions;
 use crate::partition::FetchWaiter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -82,7 +82,7 @@ pub struct FetchSet {
     next_turn: u64,
     waiter: Arc<FetchWaiter>,
     /// The client and the `Image::access_changed_at` for which entries were settled.
-    authorized: (Weak<Rights>, u64),
+    authorized: (Weak<Permissions>, u64),
 }
 
 impl FetchSet {
@@ -171,10 +171,10 @@ impl FetchSet {
     }
 
     /// Makes the entries due whose partitions have changed, or all of them if the client or the access rules have.
-    pub fn collect_changes(&mut self, rights: &Arc<Rights>, access_changed_at: u64) {
+    pub fn collect_changes(&mut self, permissions: &Arc<Permissions>, access_changed_at: u64) {
         let (client, changed_at) = &self.authorized;
-        if !std::ptr::eq(client.as_ptr(), Arc::as_ptr(rights)) || *changed_at != access_changed_at {
-            self.authorized = (Arc::downgrade(rights), access_changed_at);
+        if !std::ptr::eq(client.as_ptr(), Arc::as_ptr(permissions)) || *changed_at != access_changed_at {
+            self.authorized = (Arc::downgrade(permissions), access_changed_at);
             self.unsettle();
         }
         let changed = self.waiter.take_tags().into_iter();
@@ -237,14 +237,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_settled_partition_is_due_only_after_a_wake_up_a_new_position_or_other_rights() {
-        let [alice, bob] = ["alice", "bob"].map(|name| Rights::new(Identity::user(name, "host")));
+    fn a_settled_partition_is_due_only_after_a_wake_up_a_new_position_or_other_permissions() {
+        let [alice, bob] = ["alice", "bob"].map(|name| Permissions::new(Identity::user(name, "host")));
         let mut set = FetchSet::new(vec![(key(0), at(0))]);
         assert!(set.index());
         (1..3).for_each(|n| set.set_position(key(n), at(0)));
         let waiters: Vec<_> = set.due().iter().map(|entry| entry.waiter.clone()).collect();
-        let read = |set: &mut FetchSet, rights: &Arc<Rights>, access_changed_at| {
-            set.collect_changes(rights, access_changed_at);
+        let read = |set: &mut FetchSet, permissions: &Arc<Permissions>, access_changed_at| {
+            set.collect_changes(permissions, access_changed_at);
             let read = due(set);
             (0..3).for_each(|number| set.settle(number));
             read

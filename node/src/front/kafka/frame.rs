@@ -10,7 +10,7 @@
 //! send that request only on their first connection, and would retry a large one on the others forever. So the limit
 //! applies only before a required login, which the invariants make safe.
 
-use crate::front::receiving::{Budget, Held};
+use crate::front::receiving::{Budget, BudgetPart};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub struct Frames<R> {
     limit: usize,
     budget: Budget,
     /// The part of the budget for `buffer`.
-    held: Held,
+    held: BudgetPart,
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
@@ -98,7 +98,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Waits until the next frame has taken too long, as [`Held::overdue`] does.
+    /// Waits until the next frame has taken too long, as [`BudgetPart::overdue`] does.
     pub fn overdue(&self, waited: Duration, patience: Duration) -> impl Future<Output = ()> + use<R> {
         self.held.overdue(waited, patience, self.buffer.len())
     }
@@ -168,7 +168,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 
     /// Returns the next frame without its length, if it has arrived, with its part of the budget.
-    pub fn take(&mut self) -> Option<(Bytes, Held)> {
+    pub fn take(&mut self) -> Option<(Bytes, BudgetPart)> {
         if !self.is_ready() {
             return None;
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! listener ─▶ connection ─▶ frame ─▶ shape (limits counts) ─▶ decode ─▶ api::… ─▶ encode ─▶ responses in order
 //!                  ▲                                                        │
-//!                  └──────────────── throttled: answered, then not read ◀───┘
+//!                  └──────────────── throttled: response, then not read ◀───┘
 //! ```
 //!
 //! The handlers call the same [`crate::service`] as gRPC: records and groups are shared between both
@@ -12,22 +12,22 @@
 //!
 //! Supported requests and versions: [`requests`]. Differences from Apache Kafka: `ops/docs/develop/kafka.md`.
 
-mod answer;
 mod api;
 mod call;
 mod codes;
 mod connection;
 mod dispatch;
+mod encoded_response;
+mod fetch_session;
 mod fetch_set;
 pub(crate) mod frame;
-mod late;
+mod late_requests;
 mod listener;
-mod overtaking;
 mod redirects;
+mod refused_batches;
 pub mod requests;
 mod responses;
 mod sasl;
-mod session;
 pub mod shape;
 mod takeovers;
 mod versions;
@@ -38,9 +38,9 @@ use crate::front::receiving::Budget;
 use crate::net::notices::Notices;
 use crate::service::Service;
 use api::share::sessions::ShareSessions;
-use late::LateCommits;
+use fetch_session::Sessions;
+use late_requests::LateCommits;
 use parking_lot::Mutex;
-use session::Sessions;
 use std::future::Future;
 use std::sync::Arc;
 use takeovers::Takeovers;
@@ -66,7 +66,10 @@ impl KafkaFront {
     pub fn start(service: Arc<Service>) -> Self {
         let bottlenecks = &service.context().bottlenecks;
         let front = KafkaFront {
-            sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default(), bottlenecks.clone()))),
+            sessions: Arc::new(Mutex::new(Sessions::new(
+                fetch_session::Limits::default(),
+                bottlenecks.clone(),
+            ))),
             share_sessions: Arc::new(ShareSessions::new(bottlenecks.clone())),
             receiving: Budget::of_node(service.context()),
             building: Budget::of_node(service.context()),

@@ -3,8 +3,8 @@
 //! The connection's task writes them itself while it waits for something else ([`Responses::during`]). A channel to a
 //! writer in the same task would make the task wake itself, and tokio then wakes another worker thread for nothing.
 
-use super::answer::{Answer, Piece};
-use super::call::{DeferredAnswer, Pending};
+use super::call::{DeferredResponse, PendingResponse};
+use super::encoded_response::{EncodedResponse, Piece};
 use crate::env::WritePinned;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -27,7 +27,7 @@ pub enum WriteError {
     #[error("the client reads nothing")]
     Stalled,
     #[error("a request with acks=0 failed")]
-    Unanswerable,
+    ProduceFailed,
     #[error("the responses could not be written: {0}")]
     Io(#[from] io::Error),
 }
@@ -36,9 +36,9 @@ pub enum WriteError {
 pub struct Responses<W> {
     io: W,
     /// Responses that can be written. The first one may be written in part.
-    ready: VecDeque<Answer>,
-    /// Those behind them, from the first unanswered produce request on.
-    waiting: VecDeque<Pending>,
+    ready: VecDeque<EncodedResponse>,
+    /// The responses behind them, from the first produce request without a result on.
+    waiting: VecDeque<PendingResponse>,
     /// Unwritten bytes of all complete responses.
     unsent_bytes: usize,
     /// TLS may still hold encrypted bytes that the socket has not taken.
@@ -68,9 +68,9 @@ impl<W: WritePinned> Responses<W> {
     }
 
     /// Adds the response to the next request. It is written during the next wait.
-    pub fn push(&mut self, response: Pending) {
-        if let Pending::Ready(answer) = &response {
-            self.unsent_bytes += answer.len();
+    pub fn push(&mut self, response: PendingResponse) {
+        if let PendingResponse::Ready(encoded) = &response {
+            self.unsent_bytes += encoded.len();
         }
         self.waiting.push_back(response);
     }
@@ -133,7 +133,7 @@ impl<W: WritePinned> Responses<W> {
             self.stalled = None;
         }
         if self.is_closing {
-            return Poll::Ready(Err(WriteError::Unanswerable));
+            return Poll::Ready(Err(WriteError::ProduceFailed));
         }
         if self.waiting.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
@@ -143,15 +143,15 @@ impl<W: WritePinned> Responses<W> {
         while !self.is_closing {
             match self.waiting.pop_front() {
                 None => return,
-                Some(Pending::Ready(response)) => self.ready.push_back(response),
-                Some(Pending::Later(mut result)) => match Pin::new(&mut result).poll(cx) {
-                    Poll::Pending => return self.waiting.push_front(Pending::Later(result)),
-                    Poll::Ready(Ok(DeferredAnswer::Answer(response))) => {
+                Some(PendingResponse::Ready(response)) => self.ready.push_back(response),
+                Some(PendingResponse::Later(mut result)) => match Pin::new(&mut result).poll(cx) {
+                    Poll::Pending => return self.waiting.push_front(PendingResponse::Later(result)),
+                    Poll::Ready(Ok(DeferredResponse::Encoded(response))) => {
                         self.unsent_bytes += response.len();
                         self.ready.push_back(response);
                     }
-                    Poll::Ready(Ok(DeferredAnswer::Nothing)) => {}
-                    Poll::Ready(Ok(DeferredAnswer::Close) | Err(_)) => self.is_closing = true,
+                    Poll::Ready(Ok(DeferredResponse::Nothing)) => {}
+                    Poll::Ready(Ok(DeferredResponse::Close) | Err(_)) => self.is_closing = true,
                 },
             }
         }
@@ -182,10 +182,10 @@ impl<W: WritePinned> Responses<W> {
     }
 
     fn poll_write_some(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if let Some((head, pinned)) = self.ready.front_mut().and_then(Answer::next_pinned) {
+        if let Some((head, pinned)) = self.ready.front_mut().and_then(EncodedResponse::next_pinned) {
             return self.io.poll_write_pinned(cx, head, pinned);
         }
-        let pieces = self.ready.iter().flat_map(Answer::pieces).take(SLICES);
+        let pieces = self.ready.iter().flat_map(EncodedResponse::pieces).take(SLICES);
         let slices: Vec<IoSlice<'_>> = pieces.map_while(Piece::in_memory).map(IoSlice::new).collect();
         Pin::new(&mut self.io).poll_write_vectored(cx, &slices)
     }
@@ -203,16 +203,16 @@ mod tests {
 
     const STALL: Duration = Duration::from_secs(60);
 
-    fn answer(records: &[u8]) -> Answer {
-        Answer::new(
-            Answer::begin(),
+    fn encoded(records: &[u8]) -> EncodedResponse {
+        EncodedResponse::new(
+            EncodedResponse::begin(),
             [Bytes::copy_from_slice(records), Bytes::new()].map(Piece::Memory).into(),
         )
     }
 
-    fn later<W: WritePinned>(responses: &mut Responses<W>) -> oneshot::Sender<DeferredAnswer> {
+    fn later<W: WritePinned>(responses: &mut Responses<W>) -> oneshot::Sender<DeferredResponse> {
         let (sender, result) = oneshot::channel();
-        responses.push(Pending::Later(result));
+        responses.push(PendingResponse::Later(result));
         sender
     }
 
@@ -222,14 +222,16 @@ mod tests {
         let mut responses = Responses::new(Box::new(server) as BoxedIo, STALL);
         let first = later(&mut responses);
         let silent = later(&mut responses);
-        responses.push(Pending::Ready(answer(b"second")));
+        responses.push(PendingResponse::Ready(encoded(b"second")));
         let failed = later(&mut responses);
-        responses.push(Pending::Ready(answer(b"never")));
-        assert!(silent.send(DeferredAnswer::Nothing).is_ok() && failed.send(DeferredAnswer::Close).is_ok());
+        responses.push(PendingResponse::Ready(encoded(b"never")));
+        assert!(
+            silent.send(DeferredResponse::Nothing).is_ok() && failed.send(DeferredResponse::Close).is_ok()
+        );
         responses.during(pin!(tokio::time::sleep(2 * STALL))).await.expect("a slow produce is no stall");
         assert!(client.read_u8().now_or_never().is_none());
 
-        assert!(first.send(DeferredAnswer::Answer(answer(b"first"))).is_ok());
+        assert!(first.send(DeferredResponse::Encoded(encoded(b"first"))).is_ok());
         let mut received = Vec::new();
         let (ended, read) = tokio::join!(
             async move {
@@ -240,7 +242,7 @@ mod tests {
             client.read_to_end(&mut received)
         );
         read.unwrap();
-        assert!(matches!(ended, Err(WriteError::Unanswerable)));
+        assert!(matches!(ended, Err(WriteError::ProduceFailed)));
         assert_eq!(received, b"\0\0\0\x05first\0\0\0\x06second");
     }
 
@@ -253,7 +255,7 @@ mod tests {
         for io in both {
             let mut responses = Responses::new(io, STALL);
             let began = Instant::now();
-            responses.push(Pending::Ready(answer(b"records")));
+            responses.push(PendingResponse::Ready(encoded(b"records")));
             let ended = responses.during(pin!(std::future::pending::<()>())).await;
             assert!(matches!(ended, Err(WriteError::Stalled)));
             assert_eq!((began.elapsed(), responses.idle_time(began)), (STALL, Duration::ZERO));
@@ -266,12 +268,12 @@ mod tests {
         let mut responses = Responses::new(Box::new(server) as BoxedIo, STALL);
         let mut results: Vec<_> = (0..=MAX_OUTSTANDING).map(|_| later(&mut responses)).collect();
         assert!(responses.until_few_are_outstanding().now_or_never().is_none());
-        let large = answer(&vec![1; MAX_UNSENT_BYTES + 16]);
-        assert!(results.remove(0).send(DeferredAnswer::Nothing).is_ok());
+        let large = encoded(&vec![1; MAX_UNSENT_BYTES + 16]);
+        assert!(results.remove(0).send(DeferredResponse::Nothing).is_ok());
         responses.until_few_are_outstanding().await.unwrap();
 
-        responses.push(Pending::Ready(large));
-        assert!(results.into_iter().all(|result| result.send(DeferredAnswer::Nothing).is_ok()));
+        responses.push(PendingResponse::Ready(large));
+        assert!(results.into_iter().all(|result| result.send(DeferredResponse::Nothing).is_ok()));
         assert!(tokio::time::timeout(STALL / 2, responses.until_little_is_unsent()).await.is_err());
         client.read_u64().await.unwrap();
         responses.until_little_is_unsent().await.unwrap();

@@ -9,10 +9,12 @@
 //! Where clients must log in, only these requests and ApiVersions are served before.
 
 use super::KafkaFront;
-use super::answer::Answer;
 use super::call::{Call, Refusal};
-use super::listener::Stranger;
-use crate::access::{Credentials, Door, Identity, LoginError, Proven, Rights, ScramLogin, Secret};
+use super::encoded_response::EncodedResponse;
+use super::listener::UnauthenticatedConnection;
+use crate::access::{
+    Credentials, Identity, LoginError, MatchedCredential, Permissions, Protocol, ScramLogin, Secret,
+};
 use crate::context::Context;
 use crate::service::Service;
 use bytes::Bytes;
@@ -41,7 +43,7 @@ pub struct Login {
     service: Arc<Service>,
     /// Subject of a client certificate that no mapping rule makes a user.
     unmapped: Option<Arc<str>>,
-    rights: Arc<Rights>,
+    permissions: Arc<Permissions>,
     stage: Stage,
     /// Whether messages come without a request around them.
     raw: bool,
@@ -51,12 +53,12 @@ pub struct Login {
     /// The mechanism of the login, which a renewal must use as well.
     mechanism: Option<SaslMechanism>,
     /// The password of the login, which must still be that of the user.
-    proven: Option<Proven>,
+    matched: Option<MatchedCredential>,
     /// [`Access::changes`](crate::access::Access::changes) when that was last checked.
     checked_at: Option<u64>,
     failed: bool,
     /// Held until the client has logged in.
-    stranger: Option<Stranger>,
+    unauthenticated: Option<UnauthenticatedConnection>,
 }
 
 enum Stage {
@@ -67,50 +69,55 @@ enum Stage {
 
 struct BegunScram {
     exchange: Exchange,
-    proven: Proven,
+    matched: MatchedCredential,
     if_wrong: LoginError,
 }
 
-/// Answer to a message that did not fail.
+/// The outcome of a message that did not fail.
 enum Step {
     Continue(Vec<u8>),
-    Done(Verified, Vec<u8>),
+    Done(VerifiedLogin, Vec<u8>),
 }
 
 /// A completed login.
-struct Verified {
+struct VerifiedLogin {
     mechanism: SaslMechanism,
     identity: Identity,
-    proven: Option<Proven>,
+    matched: Option<MatchedCredential>,
 }
 
 /// Reason why a message failed.
-enum Failed {
-    /// The client is told the text. It takes this for final and reports it to its user.
+enum LoginFailure {
+    /// The client gets the text. It treats the failure as final and reports it to its user.
     Final(String),
     /// The login could not be verified now. Kafka has no error that says so, but clients try again after the
     /// connection was closed without a response.
     NotNow(LoginError),
 }
 
-impl Failed {
+impl LoginFailure {
     fn because(why: impl Into<String>) -> Self {
-        Failed::Final(why.into())
+        LoginFailure::Final(why.into())
     }
 }
 
-impl From<LoginError> for Failed {
+impl From<LoginError> for LoginFailure {
     fn from(error: LoginError) -> Self {
         match error.may_retry() {
-            true => Failed::NotNow(error),
-            false => Failed::Final(error.to_string()),
+            true => LoginFailure::NotNow(error),
+            false => LoginFailure::Final(error.to_string()),
         }
     }
 }
 
 impl Login {
     /// A new connection. The subject is that of a verified client certificate.
-    pub fn new(front: &KafkaFront, host: &str, subject: Option<&str>, stranger: Option<Stranger>) -> Self {
+    pub fn new(
+        front: &KafkaFront,
+        host: &str,
+        subject: Option<&str>,
+        unauthenticated: Option<UnauthenticatedConnection>,
+    ) -> Self {
         let context = front.context().clone();
         let identity = match subject {
             Some(subject) => context.access.certificate_identity(subject, host),
@@ -121,30 +128,30 @@ impl Login {
             context,
             service: front.service.clone(),
             unmapped,
-            rights: Rights::new(identity.at(Door::Kafka)),
+            permissions: Permissions::new(identity.with_protocol(Protocol::Kafka)),
             stage: Stage::Idle,
             raw: false,
             began: Instant::now(),
             ends: None,
             mechanism: None,
-            proven: None,
+            matched: None,
             checked_at: None,
             failed: false,
-            stranger,
+            unauthenticated,
         };
         if login.is_complete() {
-            login.stranger = None;
+            login.unauthenticated = None;
         }
         login
     }
 
-    pub fn rights(&self) -> &Arc<Rights> {
-        &self.rights
+    pub fn permissions(&self) -> &Arc<Permissions> {
+        &self.permissions
     }
 
     /// Whether the client has logged in, or need not.
     pub fn is_complete(&self) -> bool {
-        !self.service.listener.login_required || !self.rights.identity().is_anonymous()
+        !self.service.listener.login_required || !self.permissions.identity().is_anonymous()
     }
 
     /// Time left to log in; `None` if that is done.
@@ -181,10 +188,10 @@ impl Login {
             ));
         }
         let changes = self.context.access.changes(&self.context.image());
-        if let Some(proven) = &self.proven
+        if let Some(matched) = &self.matched
             && self.checked_at != Some(changes)
         {
-            if !self.context.access.is_current(self.rights.identity().user_name(), proven) {
+            if !self.context.access.is_current(self.permissions.identity().user_name(), matched) {
                 return Err(Refusal::LoginEnded("the user was removed or has a new password"));
             }
             self.checked_at = Some(changes);
@@ -193,7 +200,7 @@ impl Login {
     }
 
     /// Handles SaslHandshake and SaslAuthenticate.
-    pub async fn handle(&mut self, call: Call) -> Result<(Answer, Duration), Refusal> {
+    pub async fn handle(&mut self, call: Call) -> Result<(EncodedResponse, Duration), Refusal> {
         let response = match call.key() {
             Some(ApiKey::SaslHandshake) => call.encode(&self.handshake(&call, &call.decode()?))?,
             _ => call.encode(&self.authenticate(call.decode()?).await?)?,
@@ -239,36 +246,36 @@ impl Login {
                     .with_auth_bytes(bytes.into())
                     .with_session_lifetime_ms(i64::try_from(left).unwrap_or(i64::MAX)))
             }
-            Err(Failed::Final(why)) => Ok(response
+            Err(LoginFailure::Final(why)) => Ok(response
                 .with_error_code(SaslAuthenticationFailed.code())
                 .with_error_message(Some(StrBytes::from_string(why)))),
-            Err(Failed::NotNow(error)) => Err(Refusal::LoginUnverified(error)),
+            Err(LoginFailure::NotNow(error)) => Err(Refusal::LoginUnverified(error)),
         }
     }
 
-    /// Handles a frame without a request. A failure can only be told by closing the connection.
-    pub async fn handle_raw(&mut self, frame: Bytes) -> Result<Answer, Refusal> {
+    /// Handles a frame without a request. A failure can only be reported by closing the connection.
+    pub async fn handle_raw(&mut self, frame: Bytes) -> Result<EncodedResponse, Refusal> {
         let response = self.message(&frame).await.map_err(|failed| match failed {
-            Failed::Final(_) => Refusal::LoginFailed,
-            Failed::NotNow(error) => Refusal::LoginUnverified(error),
+            LoginFailure::Final(_) => Refusal::LoginFailed,
+            LoginFailure::NotNow(error) => Refusal::LoginUnverified(error),
         })?;
-        let mut bytes = Answer::begin();
+        let mut bytes = EncodedResponse::begin();
         bytes.extend_from_slice(&response);
-        Ok(Answer::new(bytes, Vec::new()))
+        Ok(EncodedResponse::new(bytes, Vec::new()))
     }
 
     /// Handles a message of the mechanism, and returns the response to it.
-    async fn message(&mut self, message: &[u8]) -> Result<Vec<u8>, Failed> {
+    async fn message(&mut self, message: &[u8]) -> Result<Vec<u8>, LoginFailure> {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
-        let host = self.rights.identity().host.clone();
+        let host = self.permissions.identity().host.clone();
         let step = match stage {
-            _ if message.len() > MAX_MESSAGE => Err(Failed::because("the message is too long")),
-            Stage::Idle => Err(Failed::because("authentication has not begun")),
+            _ if message.len() > MAX_MESSAGE => Err(LoginFailure::because("the message is too long")),
+            Stage::Idle => Err(LoginFailure::because("authentication has not begun")),
             Stage::Begun(SaslMechanism::Plain) => self.plain(message, &host).await,
             Stage::Begun(SaslMechanism::OauthBearer) => self.bearer(message, &host).await,
             Stage::Begun(mechanism) => self.scram_first(mechanism, message).await,
             Stage::Scram { mechanism, user, begun } => {
-                let identity = Identity::user(&user, &host).at(Door::Kafka);
+                let identity = Identity::user(&user, &host).with_protocol(Protocol::Kafka);
                 self.scram_last(mechanism, identity, *begun, message).await
             }
         };
@@ -280,13 +287,13 @@ impl Login {
         response
     }
 
-    fn complete(&mut self, verified: Verified) -> Result<(), Failed> {
-        let Verified { mechanism, identity, proven } = verified;
-        let before = self.rights.identity();
+    fn complete(&mut self, verified: VerifiedLogin) -> Result<(), LoginFailure> {
+        let VerifiedLogin { mechanism, identity, matched } = verified;
+        let before = self.permissions.identity();
         if self.mechanism.is_some() && before.principal != identity.principal {
             let old = &before.principal;
             let new = &identity.principal;
-            return Err(Failed::because(format!(
+            return Err(LoginFailure::because(format!(
                 "re-authentication cannot change the user from {old} to {new}"
             )));
         }
@@ -297,41 +304,42 @@ impl Login {
         let lifetime = longest.into_iter().chain(token).min();
         // A token may be valid for longer than the clock can count.
         self.ends = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
-        let identity = identity.at(Door::Kafka);
+        let identity = identity.with_protocol(Protocol::Kafka);
         self.context.access.logged_in(&identity);
-        (self.proven, self.checked_at) = (proven, None);
+        (self.matched, self.checked_at) = (matched, None);
         // Decisions for the same user stay valid.
         if before.principal != identity.principal {
-            self.rights = Rights::new(identity);
+            self.permissions = Permissions::new(identity);
         }
         self.mechanism = Some(mechanism);
-        self.stranger = None;
+        self.unauthenticated = None;
         Ok(())
     }
 
     /// `authorization id NUL user NUL password` (RFC 4616).
-    async fn plain(&mut self, message: &[u8], host: &str) -> Result<Step, Failed> {
+    async fn plain(&mut self, message: &[u8], host: &str) -> Result<Step, LoginFailure> {
         let text = std::str::from_utf8(message).ok().map(|text| text.split('\0').collect::<Vec<_>>());
         let Some([authorization, user, password]) = text.as_deref() else {
-            return Err(Failed::because(
+            return Err(LoginFailure::because(
                 "the message of PLAIN must be AUTHORIZATION-ID NUL USER NUL PASSWORD",
             ));
         };
         if user.is_empty() || password.is_empty() {
-            return Err(Failed::because("the user name or the password is empty"));
+            return Err(LoginFailure::because("the user name or the password is empty"));
         }
         if !authorization.is_empty() && authorization != user {
-            return Err(Failed::because("the authorization id differs from the user name"));
+            return Err(LoginFailure::because("the authorization id differs from the user name"));
         }
         let credentials =
             Credentials::Password { user: (*user).to_owned(), password: Secret::new(*password) };
-        let (identity, proven) = self.context.access.prove(credentials, host, Door::Kafka).await?;
-        Ok(Step::Done(Verified { mechanism: SaslMechanism::Plain, identity, proven }, Vec::new()))
+        let (identity, matched) =
+            self.context.access.verify_credentials(credentials, host, Protocol::Kafka).await?;
+        Ok(Step::Done(VerifiedLogin { mechanism: SaslMechanism::Plain, identity, matched }, Vec::new()))
     }
 
     /// `n,a=USER,^Aauth=Bearer TOKEN^A^A` (RFC 7628).
-    async fn bearer(&mut self, message: &[u8], host: &str) -> Result<Step, Failed> {
-        let malformed = || Failed::because("the message does not follow RFC 7628");
+    async fn bearer(&mut self, message: &[u8], host: &str) -> Result<Step, LoginFailure> {
+        let malformed = || LoginFailure::because("the message does not follow RFC 7628");
         let text = std::str::from_utf8(message).map_err(|_| malformed())?;
         let mut fields = text.split('\x01');
         let header = fields.next().and_then(|header| header.strip_prefix("n,")).ok_or_else(malformed)?;
@@ -341,22 +349,24 @@ impl Login {
             scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
         });
         let token = Credentials::Token(Secret::new(token.ok_or_else(malformed)?));
-        let identity = self.context.access.log_in_at(token, host, Door::Kafka).await?;
+        let identity = self.context.access.log_in_over(token, host, Protocol::Kafka).await?;
         // Nodes use gRPC.
         if identity.is_node || user.is_some_and(|user| user != identity.user_name()) {
-            return Err(Failed::because("the authorization id differs from the user that the token names"));
+            return Err(LoginFailure::because(
+                "the authorization id differs from the user that the token names",
+            ));
         }
-        let verified = Verified { mechanism: SaslMechanism::OauthBearer, identity, proven: None };
+        let verified = VerifiedLogin { mechanism: SaslMechanism::OauthBearer, identity, matched: None };
         Ok(Step::Done(verified, Vec::new()))
     }
 
-    async fn scram_first(&mut self, mechanism: SaslMechanism, message: &[u8]) -> Result<Step, Failed> {
-        let first = FirstMessage::parse(message).map_err(|error| Failed::because(error.to_string()))?;
+    async fn scram_first(&mut self, mechanism: SaslMechanism, message: &[u8]) -> Result<Step, LoginFailure> {
+        let first = FirstMessage::parse(message).map_err(|error| LoginFailure::because(error.to_string()))?;
         let ScramLogin { credential, nonce, if_wrong } =
             self.context.access.begin_scram(hash_of(mechanism), &first.user).await?;
-        let proven = Proven { mechanism: hash_of(mechanism), credential: credential.clone() };
+        let matched = MatchedCredential { mechanism: hash_of(mechanism), credential: credential.clone() };
         let (exchange, response) = Exchange::begin(hash_of(mechanism), &first, credential, &nonce);
-        let begun = Box::new(BegunScram { exchange, proven, if_wrong });
+        let begun = Box::new(BegunScram { exchange, matched, if_wrong });
         self.stage = Stage::Scram { mechanism, user: first.user, begun };
         Ok(Step::Continue(response.into_bytes()))
     }
@@ -367,15 +377,15 @@ impl Login {
         identity: Identity,
         begun: BegunScram,
         message: &[u8],
-    ) -> Result<Step, Failed> {
+    ) -> Result<Step, LoginFailure> {
         self.context.access.admit(&identity.host)?;
         match begun.exchange.finish(message) {
             Ok(response) => {
-                let proven = Some(begun.proven);
-                Ok(Step::Done(Verified { mechanism, identity, proven }, response.into_bytes()))
+                let matched = Some(begun.matched);
+                Ok(Step::Done(VerifiedLogin { mechanism, identity, matched }, response.into_bytes()))
             }
             Err(ScramError::Proof) => Err(self.context.access.refuse(&identity, begun.if_wrong).await.into()),
-            Err(error) => Err(Failed::because(error.to_string())),
+            Err(error) => Err(LoginFailure::because(error.to_string())),
         }
     }
 }

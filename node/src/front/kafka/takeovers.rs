@@ -1,8 +1,8 @@
 //! The Raft index at which this node took a transactional id over from a coordinator that stopped.
 //!
 //! The producer continues on a connection that it already has to this node, and kafkajs does not survive if that is
-//! closed as late ([`super::late`]). A client that used the connection only for other requests while another node was
-//! the coordinator had not given it up then, and sends its next request about the id after the takeover.
+//! closed as late ([`super::late_requests`]). A client that used the connection only for other requests while another
+//! node was the coordinator had not given it up then, and sends its next request about the id after the takeover.
 //!
 //! So a connection has also seen the changes up to the fence that made its node the coordinator, if all of this holds:
 //! * It carried Produce, Metadata, FindCoordinator or TxnOffsetCommit while another node was the coordinator.

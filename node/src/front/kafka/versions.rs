@@ -4,7 +4,7 @@
 //! between nodes or fall in a recovery.
 
 use super::call::Call;
-use super::requests::SERVED;
+use super::requests::SUPPORTED_APIS;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
@@ -49,7 +49,7 @@ pub fn finalized_features(version: ClusterVersion) -> impl Iterator<Item = &'sta
 /// The software name of Kafka's own clients (KIP-511).
 const JAVA_LIBRARY: &str = "apache-kafka-java";
 
-pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
+pub fn respond(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
     // KIP-511 allows letters, digits, '-' and '.', with a letter or digit at both ends.
     let valid = |name: &str| {
         let bytes = name.as_bytes();
@@ -78,9 +78,9 @@ pub fn api_versions(call: &Call) -> ApiVersionsResponse {
 }
 
 fn api_versions_at(version: ClusterVersion) -> ApiVersionsResponse {
-    let keys = SERVED.iter().map(|served| {
-        let VersionRange { min, max } = served.advertised();
-        ApiVersion::default().with_api_key(served.key as i16).with_min_version(min).with_max_version(max)
+    let keys = SUPPORTED_APIS.iter().map(|api| {
+        let VersionRange { min, max } = api.advertised();
+        ApiVersion::default().with_api_key(api.key as i16).with_min_version(min).with_max_version(max)
     });
     let name = |feature: &Feature| StrBytes::from_static_str(feature.name);
     let supported = FEATURES.iter().map(|feature| {

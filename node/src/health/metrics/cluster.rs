@@ -2,7 +2,7 @@
 
 use super::table::*;
 use crate::context::Context;
-use crate::net::strangers;
+use crate::net::open_access;
 use crate::partition::broker::Broker;
 use crate::partition::repair::RangeState;
 use crate::partition::{LeaderMetrics, PartitionMetrics};
@@ -33,7 +33,7 @@ fn node(context: &Context, broker: &Broker, page: &mut Page) {
     page.add(&NODE_INFO, &[&context.id], 1_u64);
     page.add(&REGISTERED, &[], context.broker_epoch().is_some());
     page.add(&PROBLEMS, &[], context.problems.texts().len());
-    page.add(&OPEN_TO_STRANGERS, &[], strangers::is_open(&context.config));
+    page.add(&OPEN_TO_STRANGERS, &[], open_access::is_open(&context.config));
     for certificate in context.tls.reports() {
         page.add(&CERTIFICATE_EXPIRES, &[&certificate.listener], certificate.expires_at_ms as f64 / 1000.0);
     }

@@ -40,12 +40,12 @@ pub(super) fn gather(context: &Context, partitions: &[PartitionMetrics], limit: 
             page.add(&GROUP_MISSED, &[group, &topic], sums.missed);
         }
     }
-    let here = |name: &Arc<str>| image.coordinator(name) == Some(context.id);
+    let is_local = |name: &Arc<str>| image.coordinator(name) == Some(context.id);
     let classic = image.groups.iter().map(|(name, group)| (name, group.members.len()));
     let consumer = image.consumer_groups.iter().map(|(name, group)| (name, group.members.len()));
     let share = image.share_groups.iter().map(|(name, group)| (name, group.members.len()));
     let mut members: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
-    for (name, count) in classic.chain(consumer).chain(share).filter(|(name, _)| here(name)) {
+    for (name, count) in classic.chain(consumer).chain(share).filter(|(name, _)| is_local(name)) {
         *members.entry(name).or_default() += count;
     }
     for (group, count) in members.iter().take(limit) {

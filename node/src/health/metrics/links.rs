@@ -2,7 +2,7 @@
 
 use super::table::*;
 use crate::link::Links;
-use crate::link::steer::{partitions_of, status};
+use crate::link::control::{partitions_of, status};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_metadata::Image;
@@ -16,8 +16,8 @@ pub(super) fn gather(links: &Links, page: &mut Page) {
     for link in image.links.iter() {
         let name = &link.name;
         partitions(links, &image, link, page);
-        page.add(&LINK_PROBLEMS, &[name], links.board.problems(name).len());
-        let counters = links.board.counters(name);
+        page.add(&LINK_PROBLEMS, &[name], links.tracker.problems(name).len());
+        let counters = links.tracker.counters(name);
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         page.add(&LINK_BYTES, &[name, &"in"], read(&counters.bytes_in));
         page.add(&LINK_BYTES, &[name, &"out"], read(&counters.bytes_out));

@@ -1,7 +1,7 @@
 //! Metrics of client requests and connections.
 
 use super::table::*;
-use crate::context::meters::{Meters, Requests, Volume};
+use crate::context::meters::{Meters, RequestMeters, Volume};
 use strandline_limits::Usage;
 use strandline_metrics::{Labels, Page};
 
@@ -48,7 +48,7 @@ pub(super) fn gather_memory(usage: Usage, page: &mut Page) {
     page.add(&FETCH_WAIT_SECONDS, &[], usage.waited.as_secs_f64());
 }
 
-fn of_requests(page: &mut Page, labels: &Labels, requests: &Requests) {
+fn of_requests(page: &mut Page, labels: &Labels, requests: &RequestMeters) {
     let took = requests.took.reading();
     page.family(&REQUESTS).add(labels.clone(), took.count);
     page.family(&REQUEST_DURATION).add(labels.clone(), took);

@@ -11,7 +11,7 @@
 
 use super::ASK_AGAIN_MAX;
 use crate::context::Context;
-use crate::error::{Claim, Place};
+use crate::error::{ConflictKind, ProcessLocation};
 use crate::membership::removal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ async fn report(context: &Arc<Context>, mine: &str) {
         }
         // If this process has registered while the other was being asked, it is the other that gives way.
         if !reply.taken_by_endpoint.is_empty() && context.broker_epoch().is_none() {
-            let other = Place { host: reply.taken_by_host, address: reply.taken_by_endpoint };
-            context.identity.give_way(context.twin(Claim::Runs, other));
+            let other = ProcessLocation { host: reply.taken_by_host, address: reply.taken_by_endpoint };
+            context.identity.give_way(context.conflict(ConflictKind::Runs, other));
             return;
         }
     }

@@ -1,17 +1,17 @@
 //! Questions that a restarted node asks before it takes part in Raft: does another process run as this node,
 //! has another copy of this data directory been in use, and do the nodes of `--join` belong to this cluster?
 //!
-//! Until they are answered, the node neither votes nor campaigns: a copied directory lacks the votes that
-//! the other copy has given. The questions go to all known nodes at once, so that they cost a restart a few
-//! milliseconds. If a voter is silent, a majority is enough after a fraction of a second. A process that did not
-//! answer here, because it was frozen or cut off, finds itself replaced later (`registration`).
+//! Until it has the responses, the node neither votes nor campaigns: a copied directory lacks the votes that the other
+//! copy has given. The questions go to all known nodes at once, so that they cost a restart a few milliseconds. If a
+//! voter is silent, a majority is enough after a fraction of a second. A process that did not respond here, because it
+//! was frozen or cut off, finds itself replaced later (`registration`).
 //!
 //! An older copy of the directory continues as the node if no other process does. Raft then treats it as a member that
 //! has lost entries and votes.
 
 use super::{ASK_AGAIN_MAX, PROBE_DEADLINE};
 use crate::context::Context;
-use crate::error::{Claim, Place, RunError};
+use crate::error::{ConflictKind, ProcessLocation, RunError};
 use crate::membership::removal;
 use crate::net::peers::ProbeError;
 use futures::StreamExt;
@@ -38,11 +38,10 @@ const NOTICED_AFTER: Duration = Duration::from_secs(2);
 /// Key of the problem while this node has the metadata from before a recovery.
 pub const RECOVERED: &str = "identity:recovered";
 
-/// Makes sure that this process may act as its node, as far as the others answer within `patience`.
+/// Makes sure that this process may act as its node, as far as the others respond within `patience`.
 ///
 /// # Errors
-/// Another process or another copy of the data directory has the better right, or `--join` names
-/// another cluster.
+/// Another process or another copy of the data directory takes precedence, or `--join` names another cluster.
 pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), RunError> {
     let Some(own_cluster) = context.store.cluster_id().map(|id| id.to_string()) else {
         return Ok(()); // It has never registered, so nobody can have taken its place.
@@ -52,7 +51,7 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
     let (read, (responses, enough)) = tokio::join!(read_runs, ask(context, &own_cluster, patience));
     read.ok_or(RunError::Stopped)?.map_err(|error| RunError::Storage(error.to_string()))?;
     context.identity.unconfirmed.store(!enough, Ordering::Release);
-    let (ours, foreign): (Vec<&Answer>, Vec<&Answer>) =
+    let (ours, foreign): (Vec<&PeerResponse>, Vec<&PeerResponse>) =
         responses.iter().partition(|response| response.reply.cluster_id == own_cluster);
     if ours.is_empty()
         && let Some(other) =
@@ -77,10 +76,10 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
         .map(|response| &response.reply)
         .filter(|reply| reply.asker_directory == directory && reply.metadata_index >= image.index)
         .max_by_key(|reply| reply.metadata_index);
-    match newest.map_or(Verdict::Free, |newest| judge(context, newest)) {
-        Verdict::Free => {}
-        Verdict::Older(other, run) => succeed(context, &other, run).await?,
-        Verdict::Ask(other) => wait_until_gone(context, &other).await?,
+    match newest.map_or(ClaimStatus::Free, |newest| judge(context, newest)) {
+        ClaimStatus::Free => {}
+        ClaimStatus::Older(other, run) => succeed(context, &other, run).await?,
+        ClaimStatus::Ask(other) => wait_until_gone(context, &other).await?,
     }
     note_older_copy(context, ours.iter().map(|response| &response.reply))?;
     if context.raft.loss().is_some() {
@@ -95,7 +94,7 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
 ///
 /// # Errors
 /// That process still runs, or its machine may have the only copy of some records.
-pub async fn succeed(context: &Arc<Context>, other: &Place, run: Uuid) -> Result<(), RunError> {
+pub async fn succeed(context: &Arc<Context>, other: &ProcessLocation, run: Uuid) -> Result<(), RunError> {
     wait_until_gone(context, other).await?;
     if context.identity.has_all_runs() {
         context.identity.is_older_copy.store(true, Ordering::Release);
@@ -116,20 +115,22 @@ pub async fn succeed(context: &Arc<Context>, other: &Place, run: Uuid) -> Result
 pub fn only_replicas(context: &Context) -> Result<usize, RunError> {
     let count = context.image().partitions.values().filter(|it| it.replicas == [context.id]).count();
     match context.identity.moved_to.get().filter(|_| count > 0) {
-        Some(other) => Err(RunError::Twin(Box::new(context.twin(Claim::RanLater, other.clone())))),
+        Some(other) => {
+            Err(RunError::IdentityConflict(Box::new(context.conflict(ConflictKind::RanLater, other.clone()))))
+        }
         None => Ok(count),
     }
 }
 
-struct Answer {
+struct PeerResponse {
     address: String,
     /// The address is one of `--join`.
     is_joined: bool,
     reply: ProbeReply,
 }
 
-/// Asks all known nodes, until enough of them have answered. Returns whether they have.
-async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (Vec<Answer>, bool) {
+/// Asks all known nodes, until enough of them have responded. Returns whether they have.
+async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (Vec<PeerResponse>, bool) {
     let mut voters: BTreeSet<u64> = context.raft.voters().into_keys().collect();
     let has_vote = voters.remove(&context.id.0);
     // Another node may have been recovered as well.
@@ -160,9 +161,9 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
         .collect();
     let late = tokio::time::sleep(patience);
     tokio::pin!(late);
-    let mut responses: Vec<Answer> = Vec::new();
+    let mut responses: Vec<PeerResponse> = Vec::new();
     loop {
-        let heard = |response: &&Answer| {
+        let heard = |response: &&PeerResponse| {
             response.reply.cluster_id == own_cluster && voters.contains(&response.reply.broker_id)
         };
         let heard =
@@ -187,7 +188,7 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
                 let Some((address, reply)) = response else { return (responses, enough) };
                 unheard.remove(&address);
                 let is_joined = joined.contains(&address);
-                responses.extend(reply.map(|reply| Answer { address, is_joined, reply }));
+                responses.extend(reply.map(|reply| PeerResponse { address, is_joined, reply }));
             }
             () = &mut late => return (responses, enough),
         }
@@ -214,10 +215,10 @@ async fn introduce(context: &Context, address: &str, deadline: Duration) -> Opti
     }
 }
 
-/// Members that answered at another address than the metadata says are reached there from now on.
-fn learn_addresses(context: &Context, ours: &[&Answer]) {
+/// Members that responded at another address than the metadata says are reached there from now on.
+fn learn_addresses(context: &Context, ours: &[&PeerResponse]) {
     let members = context.raft.membership().addresses;
-    for Answer { address, reply, .. } in ours {
+    for PeerResponse { address, reply, .. } in ours {
         let known = members.get(&reply.broker_id);
         if known.is_some_and(|known| known != address) && context.raft.learn_address(reply.broker_id, address)
         {
@@ -232,7 +233,7 @@ fn learn_addresses(context: &Context, ours: &[&Answer]) {
 
 /// If the cluster was recovered from another node's copy of the metadata (`strandline cluster recover`)
 /// while this one was down, this node must not help to elect a leader for the old metadata.
-async fn follow_recovery(context: &Context, ours: &[&Answer]) {
+async fn follow_recovery(context: &Context, ours: &[&PeerResponse]) {
     let own = recovered_times(context.raft.term().await);
     let recovered =
         ours.iter().map(|response| &response.reply).filter(|reply| recovered_times(reply.term) > own);
@@ -247,7 +248,7 @@ async fn follow_recovery(context: &Context, ours: &[&Answer]) {
 /// If this node and another one were recovered, each from its own copy, they are two clusters with one identity.
 /// Their logs look alike, so that Raft would mix them. The other one shows itself by a majority: this node is the
 /// only voter that it knows, and takes no part yet.
-async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), RunError> {
+async fn check_only_recovery(context: &Context, ours: &[&PeerResponse]) -> Result<(), RunError> {
     let is_alone = context.raft.voters().into_keys().eq([context.id.0]);
     if !is_alone || context.raft.loss().is_some() || recovered_times(context.raft.term().await) == 0 {
         return Ok(());
@@ -257,7 +258,9 @@ async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), 
         reply.is_ok().then_some(response)
     });
     let confirmed = futures::future::join_all(confirmed).await;
-    let Some(Answer { address, reply, .. }) = confirmed.into_iter().flatten().next() else { return Ok(()) };
+    let Some(PeerResponse { address, reply, .. }) = confirmed.into_iter().flatten().next() else {
+        return Ok(());
+    };
     Err(RunError::WrongDirectory(format!(
         "`strandline cluster recover` was run on this node and on another one, so there are two clusters with one \
          identity; node {} ({address}) belongs to the other. To let this node join that, replace the directory raft \
@@ -312,74 +315,81 @@ pub fn note_older_copy<'a>(
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum ClaimStatus {
     /// This directory was the last one in use, at this address.
     Free,
     /// Another copy of this directory has been in use since, by this run.
-    Older(Place, Uuid),
+    Older(ProcessLocation, Uuid),
     /// A process that may still run registered from this directory, or from one with the same history.
-    Ask(Place),
+    Ask(ProcessLocation),
 }
 
-fn judge(context: &Context, reply: &ProbeReply) -> Verdict {
+fn judge(context: &Context, reply: &ProbeReply) -> ClaimStatus {
     let own = &context.identity.process.host;
     let is_own = |run: Uuid| context.identity.is_own(run);
     verdict(reply, &context.advertised_peer(), own, is_own)
 }
 
-fn verdict(reply: &ProbeReply, own_address: &str, own_host: &str, is_own: impl Fn(Uuid) -> bool) -> Verdict {
+fn verdict(
+    reply: &ProbeReply,
+    own_address: &str,
+    own_host: &str,
+    is_own: impl Fn(Uuid) -> bool,
+) -> ClaimStatus {
     if reply.asker_endpoint.is_empty() {
-        return Verdict::Free; // A node of an earlier release answered.
+        return ClaimStatus::Free; // A node of an earlier release responded.
     }
-    let place = Place { host: reply.asker_host.clone(), address: reply.asker_endpoint.clone() };
+    let place = ProcessLocation { host: reply.asker_host.clone(), address: reply.asker_endpoint.clone() };
     if let Some(run) = reply.asker_run.parse().ok().filter(|run| reply.asker_served && !is_own(*run)) {
-        return Verdict::Older(place, run);
+        return ClaimStatus::Older(place, run);
     }
-    if is_elsewhere(&place, own_address, own_host) { Verdict::Ask(place) } else { Verdict::Free }
+    if is_elsewhere(&place, own_address, own_host) { ClaimStatus::Ask(place) } else { ClaimStatus::Free }
 }
 
-fn is_elsewhere(place: &Place, own_address: &str, own_host: &str) -> bool {
+fn is_elsewhere(place: &ProcessLocation, own_address: &str, own_host: &str) -> bool {
     // Two machines may be given one name, of which only the address changes.
     let other_host = !place.host.is_empty() && !own_host.is_empty() && place.host != own_host;
     place.address != own_address || other_host
 }
 
-enum Contact {
-    /// A process with this node's identity answered.
-    Other(Place),
+enum ProcessProbe {
+    /// A process with this node's identity responded.
+    Other(ProcessLocation),
     /// There is none at that address.
     Gone,
     Silent,
 }
 
-async fn contact(context: &Context, place: &Place) -> Contact {
+async fn contact(context: &Context, place: &ProcessLocation) -> ProcessProbe {
     let cluster = context.store.cluster_id().map(|id| id.to_string()).unwrap_or_default();
     match context.peers.probe(&place.address, context.id.0, PROBE_DEADLINE).await {
         // Another node may have this address now, even one of another cluster with the same id.
-        Ok(reply) if reply.broker_id != context.id.0 || reply.cluster_id != cluster => Contact::Gone,
-        Ok(reply) if reply.run == context.identity.process.run.to_string() => Contact::Gone,
+        Ok(reply) if reply.broker_id != context.id.0 || reply.cluster_id != cluster => ProcessProbe::Gone,
+        Ok(reply) if reply.run == context.identity.process.run.to_string() => ProcessProbe::Gone,
         Ok(reply) => {
             // So that its log names this process too.
             let _ = introduce(context, &place.address, PROBE_DEADLINE).await;
             let host = if reply.host.is_empty() { place.host.clone() } else { reply.host };
-            Contact::Other(Place { host, address: place.address.clone() })
+            ProcessProbe::Other(ProcessLocation { host, address: place.address.clone() })
         }
-        Err(ProbeError::NoProcess) => Contact::Gone,
-        Err(ProbeError::NoAnswer(_) | ProbeError::Failed(_)) => Contact::Silent,
+        Err(ProbeError::NoProcess) => ProcessProbe::Gone,
+        Err(ProbeError::NoResponse(_) | ProbeError::Failed(_)) => ProcessProbe::Silent,
     }
 }
 
-/// Waits until the process that registered last is gone. If it does not answer here, it may still serve the
-/// others: the controller knows within its session timeout.
-async fn wait_until_gone(context: &Arc<Context>, other: &Place) -> Result<(), RunError> {
+/// Waits until the process that registered last is gone. If it does not respond here, it may still serve the others:
+/// the controller knows within its session timeout.
+async fn wait_until_gone(context: &Arc<Context>, other: &ProcessLocation) -> Result<(), RunError> {
     let until = Instant::now() + context.config.broker_session_timeout + NOTICED_AFTER;
     loop {
         match contact(context, other).await {
-            Contact::Gone => return Ok(()),
-            Contact::Other(other) => {
-                return Err(RunError::Twin(Box::new(context.twin(Claim::Runs, other))));
+            ProcessProbe::Gone => return Ok(()),
+            ProcessProbe::Other(other) => {
+                return Err(RunError::IdentityConflict(Box::new(
+                    context.conflict(ConflictKind::Runs, other),
+                )));
             }
-            Contact::Silent => {}
+            ProcessProbe::Silent => {}
         }
         let addresses = removal::known_addresses(context, &context.image());
         let confirmed = addresses
@@ -392,7 +402,9 @@ async fn wait_until_gone(context: &Arc<Context>, other: &Place) -> Result<(), Ru
         match newest {
             Some(reply) if reply.asker_fenced || reply.asker_endpoint != other.address => return Ok(()),
             Some(_) if Instant::now() >= until => {
-                return Err(RunError::Twin(Box::new(context.twin(Claim::Runs, other.clone()))));
+                return Err(RunError::IdentityConflict(Box::new(
+                    context.conflict(ConflictKind::Runs, other.clone()),
+                )));
             }
             Some(_) => {}
             // Without a majority nobody is served, and nobody can say more.
@@ -415,7 +427,8 @@ mod tests {
         let own = Uuid::from_u128(1);
         let copied = Uuid::from_u128(2);
         let verdict = |reply: &ProbeReply| verdict(reply, "a:1", "alpha", |run| run == own);
-        let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
+        let place =
+            |host: &str, address: &str| ProcessLocation { host: host.into(), address: address.into() };
         let restart = ProbeReply {
             asker_endpoint: "a:1".into(),
             asker_host: "alpha".into(),
@@ -423,21 +436,21 @@ mod tests {
             asker_served: true,
             ..ProbeReply::default()
         };
-        assert_eq!(verdict(&restart), Verdict::Free);
+        assert_eq!(verdict(&restart), ClaimStatus::Free);
         let moved = ProbeReply { asker_endpoint: "b:1".into(), ..restart.clone() };
-        assert_eq!(verdict(&moved), Verdict::Ask(place("alpha", "b:1")));
+        assert_eq!(verdict(&moved), ClaimStatus::Ask(place("alpha", "b:1")));
         let renamed = ProbeReply { asker_host: "beta".into(), ..restart.clone() };
-        assert_eq!(verdict(&renamed), Verdict::Ask(place("beta", "a:1")), "one name for two machines");
+        assert_eq!(verdict(&renamed), ClaimStatus::Ask(place("beta", "a:1")), "one name for two machines");
         let older = ProbeReply { asker_run: copied.to_string(), ..moved.clone() };
-        assert_eq!(verdict(&older), Verdict::Older(place("alpha", "b:1"), copied));
+        assert_eq!(verdict(&older), ClaimStatus::Older(place("alpha", "b:1"), copied));
         let never_served = ProbeReply { asker_served: false, ..older };
-        assert_eq!(verdict(&never_served), Verdict::Ask(place("alpha", "b:1")));
+        assert_eq!(verdict(&never_served), ClaimStatus::Ask(place("alpha", "b:1")));
         // Metadata version 2, and a node of an earlier release.
         let version_2 = ProbeReply { asker_run: String::new(), asker_host: String::new(), ..restart };
-        assert_eq!(verdict(&version_2), Verdict::Free);
+        assert_eq!(verdict(&version_2), ClaimStatus::Free);
         assert_eq!(verdict(&ProbeReply { asker_endpoint: "b:1".into(), ..version_2 }), {
-            Verdict::Ask(place("", "b:1"))
+            ClaimStatus::Ask(place("", "b:1"))
         });
-        assert_eq!(verdict(&ProbeReply::default()), Verdict::Free);
+        assert_eq!(verdict(&ProbeReply::default()), ClaimStatus::Free);
     }
 }

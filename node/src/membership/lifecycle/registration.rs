@@ -1,10 +1,9 @@
-//! The registration of this process as its node, and what ends it: another process that takes the node's
-//! place.
+//! Registers this process as its node, and detects when another process takes the node's place.
 
-use super::standing::{Standing, standing_of};
+use super::registration_state::{RegistrationState, own_registration_state};
 use super::{ASK_AGAIN, ASK_AGAIN_MAX, claim};
 use crate::context::Context;
-use crate::error::{Claim, RunError, ServeError, Twin};
+use crate::error::{ConflictKind, IdentityConflict, RunError, ServeError};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +43,10 @@ pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Broker
         }
         // If another copy of the data directory has served, the watcher decides first whether this one may follow it.
         if context.raft.loss().is_none()
-            && !matches!(standing_of(context, &context.image()), Standing::Taken { served: true, .. })
+            && !matches!(
+                own_registration_state(context, &context.image()),
+                RegistrationState::Taken { served: true, .. }
+            )
             && let Some(epoch) = try_register(context, cluster_id).await?
         {
             return Ok(epoch);
@@ -109,7 +111,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
         Err(ServeError::Rejected(Rejection::WrongDirectory { .. })) => {
             return Err(RunError::WipedNode { id: context.id, cluster: cluster_id.to_string() });
         }
-        // A copy of this proposal, whose answer was lost, is in the same log entry.
+        // A copy of this proposal, whose response was lost, is in the same log entry.
         Err(ServeError::Rejected(Rejection::Invalid(why))) => {
             tracing::debug!(%why, "not registered yet");
             return Ok(None);
@@ -131,52 +133,56 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
 /// Whether this process is the one that the metadata means by this node's id. If not, it must not apply the
 /// metadata: it would take the roles of another process.
 pub fn holds_registration(context: &Arc<Context>, image: &Image) -> bool {
-    match standing_of(context, image) {
-        Standing::Current => true,
+    match own_registration_state(context, image) {
+        RegistrationState::Current => true,
         // A registration that was proposed twice, because its first response was lost, may be applied twice.
-        Standing::Repeated(epoch) => {
+        RegistrationState::Repeated(epoch) => {
             tracing::info!(%epoch, "the registration was applied twice");
             context.set_broker_epoch(epoch);
             true
         }
-        Standing::Lost | Standing::Taken { .. } => false,
+        RegistrationState::Lost | RegistrationState::Taken { .. } => false,
     }
 }
 
 /// Completes when this process must end in favour of another one. Registers again if the registration was
 /// lost without that.
-pub async fn wait_until_replaced(context: &Arc<Context>) -> Twin {
+pub async fn wait_until_replaced(context: &Arc<Context>) -> IdentityConflict {
     let mut images = context.raft.images();
     let mut displaced: Option<Instant> = None;
     loop {
         tokio::select! {
             biased;
-            twin = context.identity.gave_way() => return twin,
+            conflict = context.identity.gave_way() => return conflict,
             _ = images.changed() => {}
             () = tokio::time::sleep(ASK_AGAIN_MAX), if displaced.is_some() || context.broker_epoch().is_none() => {}
         }
         let image = context.image();
-        let standing = standing_of(context, &image);
-        let since = match &standing {
-            Standing::Current | Standing::Repeated(_) => {
+        let state = own_registration_state(context, &image);
+        let since = match &state {
+            RegistrationState::Current | RegistrationState::Repeated(_) => {
                 displaced = None;
                 continue;
             }
-            Standing::Lost | Standing::Taken { .. } => *displaced.get_or_insert_with(Instant::now),
+            RegistrationState::Lost | RegistrationState::Taken { .. } => {
+                *displaced.get_or_insert_with(Instant::now)
+            }
         };
-        match standing {
-            Standing::Taken { by, served: true } => {
+        match state {
+            RegistrationState::Taken { by, served: true } => {
                 let Some(other) =
                     image.processes.get(&context.id).filter(|_| context.broker_epoch().is_none())
                 else {
-                    return context.twin(Claim::TookOver, by);
+                    return context.conflict(ConflictKind::TookOver, by);
                 };
-                if let Err(RunError::Twin(twin)) = claim::succeed(context, &by, other.run).await {
-                    return *twin;
+                if let Err(RunError::IdentityConflict(conflict)) =
+                    claim::succeed(context, &by, other.run).await
+                {
+                    return *conflict;
                 }
                 continue;
             }
-            Standing::Taken { .. } if since.elapsed() < TAKE_BACK_AFTER => continue,
+            RegistrationState::Taken { .. } if since.elapsed() < TAKE_BACK_AFTER => continue,
             _ => {}
         }
         let (Some(_), Some(cluster)) = (context.broker_epoch(), context.store.cluster_id()) else { continue };

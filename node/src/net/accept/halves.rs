@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use strandline_storage::disk::Pinned;
+use strandline_storage::disk::PinnedBytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 struct Half(Arc<Mutex<ServedIo>>);
@@ -57,7 +57,7 @@ impl WritePinned for Half {
         &mut self,
         cx: &mut Context<'_>,
         head: &[u8],
-        pinned: &mut Pinned,
+        pinned: &mut PinnedBytes,
     ) -> Poll<io::Result<usize>> {
         self.0.lock().poll_write_pinned(cx, head, pinned)
     }

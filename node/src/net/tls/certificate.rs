@@ -1,4 +1,4 @@
-//! Facts of a certificate: its subject as Java writes it, its names, and its lifetime.
+//! Details of a certificate: its subject as Java writes it, its names, and its lifetime.
 
 use rustls::pki_types::CertificateDer;
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateDetails {
     pub subject: Arc<str>,
     /// Beginning and end of the time for which it is valid, in milliseconds since 1970.
     pub valid_from_ms: i64,
@@ -15,11 +15,11 @@ pub struct Facts {
 }
 
 /// Reads a certificate. Does not verify it.
-pub fn facts(certificate: &CertificateDer<'_>) -> Result<Facts, String> {
+pub fn details(certificate: &CertificateDer<'_>) -> Result<CertificateDetails, String> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|_| "the certificate is damaged".to_owned())?;
     let ms = |time: x509_parser::time::ASN1Time| time.timestamp().saturating_mul(1000);
-    Ok(Facts {
+    Ok(CertificateDetails {
         subject: subject(parsed.subject()).into(),
         valid_from_ms: ms(parsed.validity().not_before),
         valid_until_ms: ms(parsed.validity().not_after),
@@ -28,7 +28,7 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<Facts, String> {
 
 /// Returns the subject of a certificate that has been verified.
 pub fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
-    facts(certificate).ok().map(|facts| facts.subject)
+    details(certificate).ok().map(|details| details.subject)
 }
 
 /// Returns the DNS names of a certificate.

@@ -3,7 +3,7 @@
 //! While a running cluster changes from plain connections to TLS (`tls.optional.listeners`), a node to which TLS
 //! fails is reached without it. So a wrong certificate is reported before it can cut a node off.
 
-use super::explain::{Other, explain};
+use super::explain::{PeerKind, explain};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -64,7 +64,7 @@ impl Dialer {
             }
             Err(error) => error,
         };
-        let cause = explain(&error, Other::Node);
+        let cause = explain(&error, PeerKind::Node);
         let why =
             cause.as_ref().map_or_else(|| "it closed the connection".to_owned(), |cause| cause.text.clone());
         if self.optional {

@@ -18,26 +18,26 @@ impl Cause {
     }
 }
 
-/// The other end of a connection.
+/// The kind of peer at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Other {
+pub enum PeerKind {
     /// A client of a listener for clients.
     Client,
     /// Another node, whichever of the two has opened the connection.
     Node,
 }
 
-impl Other {
+impl PeerKind {
     fn the(self) -> &'static str {
         match self {
-            Other::Client => "the client",
-            Other::Node => "the other node",
+            PeerKind::Client => "the client",
+            PeerKind::Node => "the other node",
         }
     }
 }
 
 /// Explains a failed handshake. `None` if the other end simply went away, as port scans and health checks do.
-pub fn explain(error: &io::Error, other: Other) -> Option<Cause> {
+pub fn explain(error: &io::Error, other: PeerKind) -> Option<Cause> {
     let the = other.the();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>())?;
     Some(match tls {
@@ -45,10 +45,10 @@ pub fn explain(error: &io::Error, other: Other) -> Option<Cause> {
         Error::AlertReceived(alert) => refused(*alert, other),
         Error::NoCertificatesPresented => {
             let what = match other {
-                Other::Client => {
+                PeerKind::Client => {
                     "tls.client.auth is required: give the client a certificate, or set it to requested"
                 }
-                Other::Node => "a node must have one: set tls.certificate.file and tls.key.file there",
+                PeerKind::Node => "a node must have one: set tls.certificate.file and tls.key.file there",
             };
             Cause::new("no certificate", format!("{the} has shown no certificate, and {what}"))
         }
@@ -74,7 +74,7 @@ pub fn explain(error: &io::Error, other: Other) -> Option<Cause> {
     })
 }
 
-fn certificate(why: &CertificateError, other: Other) -> Cause {
+fn certificate(why: &CertificateError, other: PeerKind) -> Cause {
     let the = other.the();
     let apart = |a: Duration, b: Duration| duration(a.saturating_sub(b));
     match why {
@@ -96,8 +96,8 @@ fn certificate(why: &CertificateError, other: Other) -> Cause {
         // A bad signature: the known authority of that name has another key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             let key = match other {
-                Other::Client => "tls.ca.file",
-                Other::Node => "tls.ca.file (or tls.peer.ca.file)",
+                PeerKind::Client => "tls.ca.file",
+                PeerKind::Node => "tls.ca.file (or tls.peer.ca.file)",
             };
             Cause::new(
                 "authority",
@@ -119,8 +119,8 @@ fn certificate(why: &CertificateError, other: Other) -> Cause {
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             let purpose = match other {
-                Other::Client => "clients (extended key usage clientAuth)",
-                Other::Node => "servers (extended key usage serverAuth)",
+                PeerKind::Client => "clients (extended key usage clientAuth)",
+                PeerKind::Node => "servers (extended key usage serverAuth)",
             };
             Cause::new("purpose", format!("the certificate of {the} is not for {purpose}"))
         }
@@ -129,7 +129,7 @@ fn certificate(why: &CertificateError, other: Other) -> Cause {
 }
 
 /// The other end has refused this node.
-fn refused(alert: AlertDescription, other: Other) -> Cause {
+fn refused(alert: AlertDescription, other: PeerKind) -> Cause {
     let the = other.the();
     let text = match alert {
         AlertDescription::UnknownCA => format!(

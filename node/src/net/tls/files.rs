@@ -1,10 +1,10 @@
-//! PEM files, and TLS configurations that follow them.
+//! PEM files, and TLS configurations that are reloaded when the files change.
 //!
 //! Invariants: a configuration is replaced only by one that could be built from the new files; files that
-//! cannot be used are reported at the second check that finds them so, because a certificate and its key are
+//! cannot be used are reported at the second check that finds them unusable, because a certificate and its key are
 //! rarely written at the same moment.
 
-use super::certificate::{Facts, facts};
+use super::certificate::{CertificateDetails, details};
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -34,7 +34,7 @@ struct Pem {
 }
 
 /// Certificate, key and authorities, ready for use.
-pub struct Material {
+pub struct KeyMaterial {
     pub key: Arc<CertifiedKey>,
     pub authorities: Arc<RootCertStore>,
 }
@@ -52,11 +52,15 @@ impl KeyFiles {
         })
     }
 
-    fn parse(&self, pem: &Pem, provider: &CryptoProvider) -> Result<(Material, Facts), String> {
+    fn parse(
+        &self,
+        pem: &Pem,
+        provider: &CryptoProvider,
+    ) -> Result<(KeyMaterial, CertificateDetails), String> {
         let certificate = self.certificate.display();
         let key = self.key.display();
         let chain = certificates(&pem.certificate).map_err(|why| format!("{certificate}: {why}"))?;
-        let facts = facts(&chain[0]).map_err(|why| format!("{certificate}: {why}"))?;
+        let details = details(&chain[0]).map_err(|why| format!("{certificate}: {why}"))?;
         let private = PrivateKeyDer::from_pem_slice(&tidy(&pem.key))
             .map_err(|_| format!("{key}: no usable private key: {}", why_no_key(&pem.key)))?;
         let signing = provider
@@ -92,7 +96,7 @@ impl KeyFiles {
                 return Err(format!("{} has no certificate that can be used", path.display()));
             }
         }
-        Ok((Material { key: Arc::new(certified), authorities: Arc::new(roots) }, facts))
+        Ok((KeyMaterial { key: Arc::new(certified), authorities: Arc::new(roots) }, details))
     }
 }
 
@@ -105,7 +109,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
 
 /// Result of a check of the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Check {
+pub enum ReloadOutcome {
     Unchanged,
     /// New connections use the new files.
     Renewed,
@@ -113,35 +117,35 @@ pub enum Check {
     Unusable(String),
 }
 
-/// A TLS configuration that follows its files.
-pub struct Following<T> {
+/// A TLS configuration that is reloaded when its files change.
+pub struct ReloadingConfig<T> {
     disk: Arc<dyn Disk>,
     files: KeyFiles,
     provider: Arc<CryptoProvider>,
-    build: Box<dyn Fn(Material) -> Result<T, String> + Send + Sync>,
+    build: Box<dyn Fn(KeyMaterial) -> Result<T, String> + Send + Sync>,
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
     pem: Pem,
     config: Arc<T>,
-    facts: Facts,
+    details: CertificateDetails,
     /// The reason why the files could not be used at the last check.
     unusable: Option<String>,
 }
 
-impl<T> Following<T> {
+impl<T> ReloadingConfig<T> {
     pub fn open(
         disk: Arc<dyn Disk>,
         files: KeyFiles,
         provider: Arc<CryptoProvider>,
-        build: impl Fn(Material) -> Result<T, String> + Send + Sync + 'static,
+        build: impl Fn(KeyMaterial) -> Result<T, String> + Send + Sync + 'static,
     ) -> Result<Self, String> {
         let pem = files.read(&*disk)?;
-        let (material, facts) = files.parse(&pem, &provider)?;
+        let (material, details) = files.parse(&pem, &provider)?;
         let config = Arc::new(build(material)?);
-        let state = Mutex::new(State { pem, config, facts, unusable: None });
-        Ok(Following { disk, files, provider, build: Box::new(build), state })
+        let state = Mutex::new(State { pem, config, details, unusable: None });
+        Ok(ReloadingConfig { disk, files, provider, build: Box::new(build), state })
     }
 
     /// Returns the configuration for a new connection.
@@ -149,33 +153,33 @@ impl<T> Following<T> {
         self.state.lock().config.clone()
     }
 
-    pub fn facts(&self) -> Facts {
-        self.state.lock().facts.clone()
+    pub fn details(&self) -> CertificateDetails {
+        self.state.lock().details.clone()
     }
 
     /// Reads the files again. Blocks while it reads.
-    pub fn check(&self) -> Check {
+    pub fn check(&self) -> ReloadOutcome {
         let known = self.state.lock().pem.clone();
         let renewed = self.files.read(&*self.disk).and_then(|pem| {
             if pem == known {
                 return Ok(None);
             }
-            let (material, facts) = self.files.parse(&pem, &self.provider)?;
-            Ok(Some((pem, Arc::new((self.build)(material)?), facts)))
+            let (material, details) = self.files.parse(&pem, &self.provider)?;
+            Ok(Some((pem, Arc::new((self.build)(material)?), details)))
         });
         let mut state = self.state.lock();
         match renewed {
             Ok(None) => {
                 state.unusable = None;
-                Check::Unchanged
+                ReloadOutcome::Unchanged
             }
-            Ok(Some((pem, config, facts))) => {
-                *state = State { pem, config, facts, unusable: None };
-                Check::Renewed
+            Ok(Some((pem, config, details))) => {
+                *state = State { pem, config, details, unusable: None };
+                ReloadOutcome::Renewed
             }
             Err(why) => match state.unusable.replace(why.clone()) {
-                Some(before) if before == why => Check::Unusable(why),
-                _ => Check::Unchanged,
+                Some(before) if before == why => ReloadOutcome::Unusable(why),
+                _ => ReloadOutcome::Unchanged,
             },
         }
     }

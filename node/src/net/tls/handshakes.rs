@@ -6,10 +6,10 @@
 //!
 //! Invariants: accepting never waits for a handshake; at most [`MAX_HANDSHAKES`] are under way, each for a
 //! limited time; when one more begins, the address with the most of them loses its oldest. So a host that opens
-//! connections and says nothing displaces only its own.
+//! connections and sends nothing displaces only its own.
 
-use super::explain::{Cause, Other, explain};
-use crate::net::first_bytes::{Farewell, TLS_HANDSHAKE};
+use super::explain::{Cause, PeerKind, explain};
+use crate::net::first_bytes::{MismatchResponse, TLS_HANDSHAKE};
 use crate::net::introduction::Introducer;
 use rustls::ServerConfig;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 /// Maximum handshakes under way. One takes less than a millisecond of this node's time, and some round trips.
 pub const MAX_HANDSHAKES: usize = 512;
 
-/// Time for one. A Java client that has just started on a busy machine needs several seconds.
+/// Timeout of a handshake. A Java client that has just started on a busy machine needs several seconds.
 const HANDSHAKE: Duration = Duration::from_secs(20);
 
 /// TLS settings of a listener.
@@ -35,13 +35,13 @@ pub struct ListenerTls {
     /// Whether connections without TLS are served as well.
     pub optional: bool,
     /// The response to clients without TLS.
-    pub farewell: Farewell,
+    pub mismatch_response: MismatchResponse,
     /// Kind of peer that connects here.
-    pub other: Other,
+    pub other: PeerKind,
 }
 
 /// A connection that may be served.
-pub struct Ready {
+pub struct EstablishedConnection {
     pub io: BoxedIo,
     pub remote: Arc<str>,
     /// Subject of the verified certificate of the other end.
@@ -50,7 +50,7 @@ pub struct Ready {
 
 /// Reason why a connection is not served.
 #[derive(Clone, Debug)]
-pub struct Failed {
+pub struct HandshakeFailure {
     pub remote: Arc<str>,
     /// `None` if the other end went away.
     pub cause: Option<Cause>,
@@ -58,7 +58,7 @@ pub struct Failed {
 
 pub struct Handshakes {
     tls: ListenerTls,
-    tasks: JoinSet<Result<Ready, Failed>>,
+    tasks: JoinSet<Result<EstablishedConnection, HandshakeFailure>>,
     /// In the order in which they began. A handle keeps the memory of its task, even after its end.
     under_way: VecDeque<(Box<str>, AbortHandle)>,
 }
@@ -83,7 +83,7 @@ impl Handshakes {
                 Ok(done) => done,
                 Err(_) => {
                     let cause = Cause::new("slow", "the TLS handshake was not complete in time");
-                    Err(Failed { remote, cause: Some(cause) })
+                    Err(HandshakeFailure { remote, cause: Some(cause) })
                 }
             }
         });
@@ -113,7 +113,7 @@ impl Handshakes {
     }
 
     /// Returns the next handshake that has ended. Never completes while none is under way. Cancel safe.
-    pub async fn next(&mut self) -> Result<Ready, Failed> {
+    pub async fn next(&mut self) -> Result<EstablishedConnection, HandshakeFailure> {
         loop {
             let ended = self.tasks.join_next().await;
             self.forget_finished();
@@ -132,31 +132,33 @@ async fn shake_hands(
     io: BoxedIo,
     remote: Arc<str>,
     introducer: Option<Introducer>,
-) -> Result<Ready, Failed> {
-    let gone = |_| Failed { remote: remote.clone(), cause: None };
+) -> Result<EstablishedConnection, HandshakeFailure> {
+    let gone = |_| HandshakeFailure { remote: remote.clone(), cause: None };
     // Keeps the first bytes for the next reader. Reads of at least this size bypass the buffer once it is empty.
     let mut io = BufReader::with_capacity(8, io);
     let first = io.fill_buf().await.map_err(gone)?.first().copied();
     if let Some(introducer) = introducer.filter(|_| first == Some(introduction::FIRST_BYTE)) {
-        introducer.answer(Box::new(io), Vec::new()).await;
-        return Err(Failed { remote, cause: None });
+        introducer.respond_to_question(Box::new(io), Vec::new()).await;
+        return Err(HandshakeFailure { remote, cause: None });
     }
     match first {
-        None => return Err(Failed { remote, cause: None }),
+        None => return Err(HandshakeFailure { remote, cause: None }),
         Some(TLS_HANDSHAKE) => {}
         Some(_) => {
             if tls.optional {
-                return Ok(Ready { io: Box::new(io), remote, certificate_subject: None });
+                return Ok(EstablishedConnection { io: Box::new(io), remote, certificate_subject: None });
             }
-            tls.farewell.send(Box::new(io)).await;
+            tls.mismatch_response.send(Box::new(io)).await;
             let the = match tls.other {
-                Other::Client => "the client does not use TLS, which this listener requires (tls.listeners)",
-                Other::Node => {
+                PeerKind::Client => {
+                    "the client does not use TLS, which this listener requires (tls.listeners)"
+                }
+                PeerKind::Node => {
                     "the other node does not use TLS; to change a running cluster, put peer into \
                      tls.optional.listeners on every node first"
                 }
             };
-            return Err(Failed { remote, cause: Some(Cause::new("plain", the)) });
+            return Err(HandshakeFailure { remote, cause: Some(Cause::new("plain", the)) });
         }
     }
     match TlsAcceptor::from((tls.config)()).accept(io).await {
@@ -164,9 +166,9 @@ async fn shake_hands(
             let certificates = stream.get_ref().1.peer_certificates();
             let certificate_subject =
                 certificates.and_then(<[_]>::first).and_then(super::certificate::subject_of);
-            Ok(Ready { io: Box::new(stream), remote, certificate_subject })
+            Ok(EstablishedConnection { io: Box::new(stream), remote, certificate_subject })
         }
-        Err(error) => Err(Failed { remote, cause: explain(&error, tls.other) }),
+        Err(error) => Err(HandshakeFailure { remote, cause: explain(&error, tls.other) }),
     }
 }
 
@@ -179,8 +181,8 @@ mod tests {
         let mut handshakes = Handshakes::new(ListenerTls {
             config: Arc::new(|| unreachable!("no client sends a byte")),
             optional: false,
-            farewell: Farewell::Alert,
-            other: Other::Client,
+            mismatch_response: MismatchResponse::Alert,
+            other: PeerKind::Client,
         });
         let (_silent_client, silent) = tokio::io::duplex(8);
         handshakes.begin(Box::new(silent), "silent:1".into(), None);

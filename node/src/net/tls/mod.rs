@@ -1,6 +1,6 @@
 //! TLS of a node: on its listeners, and on its connections to other nodes.
 //!
-//! * `files`: PEM files, and configurations that follow them
+//! * `files`: PEM files, and configurations that are reloaded from them
 //! * `verify`: which certificates are accepted
 //! * `handshakes`: the handshakes of a listener; `dial`: connections to other nodes
 //! * `other_cluster`: connections of links
@@ -18,15 +18,15 @@ mod watch;
 
 pub use dial::{TLS_FAILED, server_name};
 pub use explain::Cause;
-pub use handshakes::{Failed, Handshakes, ListenerTls, Ready};
+pub use handshakes::{EstablishedConnection, HandshakeFailure, Handshakes, ListenerTls};
 pub use watch::watch;
 
 use crate::config::{Listener, ListenerProtocol, NodeConfig, TlsClientAuth, TlsListener};
 use crate::env::Env;
-use crate::net::first_bytes::Farewell;
+use crate::net::first_bytes::MismatchResponse;
 use dial::Dialer;
-use explain::Other;
-use files::{Following, KeyFiles, Material};
+use explain::PeerKind;
+use files::{KeyFiles, KeyMaterial, ReloadingConfig};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
@@ -48,7 +48,7 @@ pub struct NodeTls {
     /// One entry for each set of files that listeners for clients use.
     clients: Vec<ClientCertificate>,
     /// For connections between nodes.
-    peers: Option<Arc<Following<ForPeers>>>,
+    peers: Option<Arc<ReloadingConfig<ForPeers>>>,
     dialer: Option<Arc<Dialer>>,
     /// The value of `tls.optional.listeners`.
     optional: Vec<TlsListener>,
@@ -64,7 +64,7 @@ impl std::fmt::Debug for NodeTls {
 #[derive(Clone)]
 struct ClientCertificate {
     listeners: Vec<Listener>,
-    configs: Arc<Following<ForClients>>,
+    configs: Arc<ReloadingConfig<ForClients>>,
 }
 
 /// Configurations by the name of their listener.
@@ -93,10 +93,10 @@ impl NodeTls {
         if config.uses_tls(TlsListener::Peer) {
             let own =
                 key_files(config.peer_certificate_file(), config.peer_key_file(), config.peer_ca_file())?;
-            let build = Build::new(config, env);
+            let build = ConfigBuilder::new(config, env);
             let provider = build.provider.clone();
             let made = move |material| build.for_peers(&material);
-            let peers = Arc::new(Following::open(env.disk(), own, provider, made)?);
+            let peers = Arc::new(ReloadingConfig::open(env.disk(), own, provider, made)?);
             let current = peers.clone();
             let optional = !config.demands_tls(TlsListener::Peer);
             let dialer = Dialer::new(move || current.current().client.clone(), optional);
@@ -123,11 +123,11 @@ impl NodeTls {
         }
         let mut tls = NodeTls { optional: config.tls_optional_listeners.clone(), ..NodeTls::default() };
         for (files, listeners) in by_files {
-            let build = Build::new(config, env);
+            let build = ConfigBuilder::new(config, env);
             let served = listeners.clone();
             let provider = build.provider.clone();
             let made = move |material| build.for_clients(&served, &material);
-            let configs = Arc::new(Following::open(env.disk(), files, provider, made)?);
+            let configs = Arc::new(ReloadingConfig::open(env.disk(), files, provider, made)?);
             tls.clients.push(ClientCertificate { listeners, configs });
         }
         Ok(tls)
@@ -146,7 +146,12 @@ impl NodeTls {
         let peers = self.peers.clone()?;
         let optional = self.optional.contains(&TlsListener::Peer);
         let config = Arc::new(move || peers.current().server.clone());
-        Some(ListenerTls { config, optional, farewell: Farewell::Alert, other: Other::Node })
+        Some(ListenerTls {
+            config,
+            optional,
+            mismatch_response: MismatchResponse::Alert,
+            other: PeerKind::Node,
+        })
     }
 
     /// Returns how the client listener with this name speaks TLS; `None` if it does not.
@@ -159,8 +164,8 @@ impl NodeTls {
             Some(ListenerTls {
                 config: Arc::new(move || configs.current()[&name].clone()),
                 optional: listener.tls.as_ref()?.optional,
-                farewell: if is_http { Farewell::Https } else { Farewell::Alert },
-                other: Other::Client,
+                mismatch_response: if is_http { MismatchResponse::Https } else { MismatchResponse::Alert },
+                other: PeerKind::Client,
             })
         })
     }
@@ -169,7 +174,7 @@ impl NodeTls {
     pub fn check_files(&self) {
         let of_clients = self.clients.iter().map(|certificate| certificate.configs.check());
         for check in of_clients.chain(self.peers.iter().map(|peers| peers.check())) {
-            if let files::Check::Unusable(why) = check {
+            if let files::ReloadOutcome::Unusable(why) = check {
                 tracing::debug!(%why, "the changed TLS files cannot be used; the old ones stay in use");
             }
         }
@@ -206,19 +211,19 @@ fn provider() -> CryptoProvider {
     provider
 }
 
-/// Makes configurations from certificates.
-struct Build {
+/// Builds TLS configurations from certificates.
+struct ConfigBuilder {
     provider: Arc<CryptoProvider>,
     env: Arc<dyn Env>,
     config: NodeConfig,
 }
 
-impl Build {
+impl ConfigBuilder {
     fn new(config: &NodeConfig, env: &Arc<dyn Env>) -> Self {
-        Build { provider: Arc::new(provider()), env: env.clone(), config: config.clone() }
+        ConfigBuilder { provider: Arc::new(provider()), env: env.clone(), config: config.clone() }
     }
 
-    fn nodes(&self, material: &Material) -> NodeVerifier {
+    fn nodes(&self, material: &KeyMaterial) -> NodeVerifier {
         let names = self.config.tls_peer_names.clone();
         NodeVerifier::new(
             material.authorities.clone(),
@@ -227,7 +232,7 @@ impl Build {
         )
     }
 
-    fn for_clients(&self, listeners: &[Listener], material: &Material) -> Result<ForClients, String> {
+    fn for_clients(&self, listeners: &[Listener], material: &KeyMaterial) -> Result<ForClients, String> {
         let server = |listener: &Listener| {
             let wanted = listener.tls.as_ref().map(|tls| tls.client_auth).unwrap_or_default();
             let mut config = self.server(self.client_verifier(wanted, material)?, &material.key)?;
@@ -244,7 +249,7 @@ impl Build {
     fn client_verifier(
         &self,
         wanted: TlsClientAuth,
-        material: &Material,
+        material: &KeyMaterial,
     ) -> Result<Arc<dyn ClientCertVerifier>, String> {
         if wanted == TlsClientAuth::None {
             return Ok(WebPkiClientVerifier::no_client_auth());
@@ -259,7 +264,7 @@ impl Build {
         Ok(Arc::new(ClientVerifier { clients, nodes: self.nodes(material) }))
     }
 
-    fn for_peers(&self, material: &Material) -> Result<ForPeers, String> {
+    fn for_peers(&self, material: &KeyMaterial) -> Result<ForPeers, String> {
         let nodes = Arc::new(self.nodes(material));
         let server = Arc::new(self.server(nodes.clone(), &material.key)?);
         let clock = Arc::new(EnvClock(self.env.clone()));

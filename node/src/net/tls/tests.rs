@@ -151,9 +151,9 @@ async fn nodes_recognise_each_other_and_refuse_a_clients_certificate_of_the_same
     let error = exchange(&node, &old).await.err().unwrap().to_string();
     assert!(error.contains("the certificate of the other node expired 3 days ago"), "{error}");
 
-    let stranger = Authority::new();
-    stranger.issue("node", "node-1", &["strandline-node"], VALID);
-    let error = exchange(&node, &stranger.tls("node", |_| {})).await.err().unwrap().to_string();
+    let other_ca = Authority::new();
+    other_ca.issue("node", "node-1", &["strandline-node"], VALID);
+    let error = exchange(&node, &other_ca.tls("node", |_| {})).await.err().unwrap().to_string();
     assert!(error.contains("from a CA that is not in this node's tls.ca.file"), "{error}");
 }
 
@@ -213,7 +213,7 @@ async fn silent_connections_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn clients_that_expect_the_opposite_get_an_answer_that_they_understand() {
+async fn clients_that_expect_the_opposite_get_a_response_that_they_understand() {
     let ca = Authority::new();
     ca.issue("node", "node-1", &["strandline-node", "localhost"], VALID);
     let tls = ca.tls("node", |_| {});
@@ -239,7 +239,7 @@ async fn clients_that_expect_the_opposite_get_an_answer_that_they_understand() {
         async { acceptor.next().await.read_to_end(&mut Vec::new()).await }
     );
     assert_eq!(served.unwrap_err().kind(), io::ErrorKind::InvalidData);
-    assert_eq!(explain::explain(&failed, Other::Node).unwrap().kind, "plain");
+    assert_eq!(explain::explain(&failed, PeerKind::Node).unwrap().kind, "plain");
 }
 
 #[tokio::test]
@@ -248,21 +248,21 @@ async fn renewed_files_are_used_and_broken_ones_are_not() {
     ca.issue("node", "first", &["strandline-node"], VALID);
     let tls = ca.tls("node", |_| {});
     let files = tls.peers.clone().unwrap();
-    let subject = || files.facts().subject.to_string();
-    assert_eq!(files.check(), files::Check::Unchanged);
+    let subject = || files.details().subject.to_string();
+    assert_eq!(files.check(), files::ReloadOutcome::Unchanged);
     ca.issue("node", "second", &["strandline-node"], VALID);
-    assert_eq!(files.check(), files::Check::Renewed);
+    assert_eq!(files.check(), files::ReloadOutcome::Renewed);
     assert!(subject().starts_with("CN=second"));
 
     ca.issue("other", "third", &["strandline-node"], VALID);
     std::fs::copy(ca.path("other.pem"), ca.path("node.pem")).unwrap();
-    assert_eq!(files.check(), files::Check::Unchanged, "the key may follow in a moment");
-    let files::Check::Unusable(why) = files.check() else { panic!("the key does not fit") };
+    assert_eq!(files.check(), files::ReloadOutcome::Unchanged, "the key may follow in a moment");
+    let files::ReloadOutcome::Unusable(why) = files.check() else { panic!("the key does not fit") };
     assert!(why.contains("is not the private key of the certificate"), "{why}");
     assert!(subject().starts_with("CN=second"));
     exchange(&tls, &tls).await.unwrap();
     std::fs::copy(ca.path("other.key"), ca.path("node.key")).unwrap();
-    assert_eq!(files.check(), files::Check::Renewed);
+    assert_eq!(files.check(), files::ReloadOutcome::Renewed);
     assert!(subject().starts_with("CN=third"));
 }
 

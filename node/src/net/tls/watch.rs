@@ -1,9 +1,9 @@
-//! Looks for changed certificate files, and reports what is wrong with certificates before or while it hurts.
+//! Looks for changed certificate files, and reports problems with certificates, if possible before they cause failures.
 
 use super::NodeTls;
-use super::certificate::Facts;
+use super::certificate::CertificateDetails;
 use super::explain::duration;
-use super::files::{Check, Following};
+use super::files::{ReloadOutcome, ReloadingConfig};
 use crate::env::Env;
 use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
@@ -59,25 +59,25 @@ pub async fn watch(
     }
 }
 
-/// Looks at the files of one certificate and at its remaining life.
+/// Checks the files of one certificate and its remaining lifetime.
 async fn check<T: Send + Sync + 'static>(
     env: &dyn Env,
     reads: &DiskReads,
     problems: &Problems,
     role: &str,
-    following: &Arc<Following<T>>,
+    reloading: &Arc<ReloadingConfig<T>>,
 ) {
     let key = format!("certificate:{role} files");
-    let reader = following.clone();
+    let reader = reloading.clone();
     match reads.run(move || reader.check()).await {
-        Some(Check::Unchanged) => problems.clear(&key),
-        Some(Check::Renewed) => {
+        Some(ReloadOutcome::Unchanged) => problems.clear(&key),
+        Some(ReloadOutcome::Renewed) => {
             problems.clear(&key);
-            let Facts { subject, valid_until_ms, .. } = following.facts();
+            let CertificateDetails { subject, valid_until_ms, .. } = reloading.details();
             let days = (valid_until_ms - env.wall_clock_ms()) / 86_400_000;
             tracing::info!(%subject, valid_for_days = days, "new connections of {role} use the renewed certificate");
         }
-        Some(Check::Unusable(why)) => {
+        Some(ReloadOutcome::Unusable(why)) => {
             let text = format!("the changed TLS files cannot be used, and the old ones stay in use: {why}");
             problems.set(&key, text);
         }
@@ -85,7 +85,7 @@ async fn check<T: Send + Sync + 'static>(
         None => return,
     }
     let key = format!("certificate:{role}");
-    match remaining(&following.facts(), env.wall_clock_ms()) {
+    match remaining(&reloading.details(), env.wall_clock_ms()) {
         // The node's report has the time at which each certificate expires.
         Some(text) => problems.set_unlisted(&key, text),
         None => problems.clear(&key),
@@ -93,29 +93,29 @@ async fn check<T: Send + Sync + 'static>(
 }
 
 /// Describes what is wrong with the lifetime of a certificate.
-fn remaining(facts: &Facts, now_ms: i64) -> Option<String> {
-    let Facts { subject, valid_from_ms, valid_until_ms } = facts;
+fn remaining(details: &CertificateDetails, wall_ms: i64) -> Option<String> {
+    let CertificateDetails { subject, valid_from_ms, valid_until_ms } = details;
     let apart = |a: i64, b: i64| duration(Duration::from_millis(u64::try_from(a - b).unwrap_or(0)));
-    if now_ms >= *valid_until_ms {
+    if wall_ms >= *valid_until_ms {
         return Some(format!(
             "the certificate {subject} expired {} ago, and others refuse it; renew it with `strandline cert renew`, or \
              set the clock of this node if it is wrong",
-            apart(now_ms, *valid_until_ms)
+            apart(wall_ms, *valid_until_ms)
         ));
     }
-    if now_ms < *valid_from_ms {
+    if wall_ms < *valid_from_ms {
         return Some(format!(
             "the certificate {subject} becomes valid only in {}; set the clock of this node, or issue the certificate \
              again",
-            apart(*valid_from_ms, now_ms)
+            apart(*valid_from_ms, wall_ms)
         ));
     }
     let soon = (EXPIRES_SOON.as_millis() as i64).min((valid_until_ms - valid_from_ms) / 3);
-    (valid_until_ms - now_ms < soon).then(|| {
+    (valid_until_ms - wall_ms < soon).then(|| {
         format!(
             "the certificate {subject} expires in {}; renew it with `strandline cert renew`; the node loads the new file \
              automatically",
-            apart(*valid_until_ms, now_ms)
+            apart(*valid_until_ms, wall_ms)
         )
     })
 }
@@ -144,17 +144,17 @@ fn report_failures(tls: &NodeTls, metadata: &Metadata, problems: &Problems, know
 impl NodeTls {
     /// Returns the certificate of each listener that uses TLS.
     pub(crate) fn reports(&self) -> Vec<CertificateReport> {
-        let report = |listener: &str, facts: Facts| CertificateReport {
+        let report = |listener: &str, details: CertificateDetails| CertificateReport {
             listener: listener.to_ascii_lowercase(),
-            subject: facts.subject.to_string(),
-            expires_at_ms: facts.valid_until_ms,
+            subject: details.subject.to_string(),
+            expires_at_ms: details.valid_until_ms,
         };
         let mut reports = Vec::new();
         for certificate in &self.clients {
             let listeners = certificate.listeners.iter();
-            reports.extend(listeners.map(|listener| report(&listener.name, certificate.configs.facts())));
+            reports.extend(listeners.map(|listener| report(&listener.name, certificate.configs.details())));
         }
-        reports.extend(self.peers.iter().map(|peers| report("peer", peers.facts())));
+        reports.extend(self.peers.iter().map(|peers| report("peer", peers.details())));
         reports
     }
 }
@@ -166,8 +166,11 @@ mod tests {
     #[test]
     fn a_certificate_is_reported_before_it_expires_by_a_time_that_fits_its_life() {
         const DAY: i64 = 86_400_000;
-        let lives =
-            |days: i64| Facts { subject: "CN=n".into(), valid_from_ms: 0, valid_until_ms: days * DAY };
+        let lives = |days: i64| CertificateDetails {
+            subject: "CN=n".into(),
+            valid_from_ms: 0,
+            valid_until_ms: days * DAY,
+        };
         let says = |days: i64, now: i64| remaining(&lives(days), now).unwrap_or_default();
         assert_eq!(says(365, 300 * DAY), "");
         assert!(says(365, 350 * DAY).contains("expires in 15 days"));

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use strandline_limits::{ClientName, offload};
 use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::{TopicSettings, checks_schema_ids};
-use strandline_record::{BatchHeader, Compression, LeaderEpoch, ProducerStamp, RecordPart, SchemaIdJudge};
+use strandline_record::{BatchHeader, Compression, LeaderEpoch, ProducerStamp, RecordPart, SchemaIdPolicy};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{AppendError, CheckedBatches};
 
@@ -196,7 +196,7 @@ impl<'a> BatchCheck<'a> {
 
     fn check_records(
         &self,
-        judge: Option<&mut dyn SchemaIdJudge>,
+        policy: Option<&mut dyn SchemaIdPolicy>,
         decompression_limit: DecompressionLimit,
     ) -> Result<CheckedBatches, AppendError> {
         let batch = self.batch;
@@ -205,7 +205,7 @@ impl<'a> BatchCheck<'a> {
             let why = "a produce request may carry only one batch per partition";
             return Err(AppendError::Invalid(why.to_owned()));
         }
-        self.partition.log.check_batches_with(batch, judge, decompression_limit.limit_bytes())
+        self.partition.log.check_batches_with(batch, policy, decompression_limit.limit_bytes())
     }
 }
 

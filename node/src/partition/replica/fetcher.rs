@@ -5,7 +5,7 @@ use super::frame::{Frame, FrameReader, FrameWriter, Limits, PREFACE};
 use super::sender::Sender;
 use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
-use crate::context::journal_room::{Lane, Room};
+use crate::context::journal_room::{RoomReservation, WriteClass};
 use crate::env::clock::every;
 use crate::net;
 use crate::partition::{NextFetch, Partition};
@@ -404,15 +404,16 @@ impl Fetcher {
 /// are still sent.
 struct Inbox {
     reader: FrameReader<ReadHalf<BoxedIo>>,
-    waiting: Option<(Message, Room)>,
+    waiting: Option<(Message, RoomReservation)>,
 }
 
 impl Inbox {
     /// Returns the next message when the journal has room for its batches. Cancel safe.
-    async fn next(&mut self, context: &Context, leader: BrokerId) -> io::Result<(Message, Room)> {
+    async fn next(&mut self, context: &Context, leader: BrokerId) -> io::Result<(Message, RoomReservation)> {
         if self.waiting.is_none() {
             let message = receive(&mut self.reader).await?;
-            let room = context.journal_room.ask(Lane::Replication, Owner::Node(leader.0), message.body.len());
+            let room =
+                context.journal_room.ask(WriteClass::Replication, Owner::Node(leader.0), message.body.len());
             self.waiting = Some((message, room));
         }
         if let Some((_, room)) = &mut self.waiting {

@@ -61,7 +61,7 @@ impl Caller {
         Ok(self.service.groups.coordinator_in(&image, id).and_then(|node| image.broker(node).cloned()))
     }
 
-    /// Checks the right that every request of a transactional producer needs, also one with batches, and the id.
+    /// Checks the permission that every request of a transactional producer needs, also one with batches, and the id.
     pub fn may_transact(&self, id: &str) -> Result<(), ServeError> {
         self.may(Write, Resource::TransactionalId(id))?;
         check_transactional_id(id).map_err(ServeError::InvalidRequest)
@@ -117,8 +117,8 @@ impl Caller {
         u64::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
     }
 
-    /// Opens a transaction if none is open, and adds all of the partitions or none. The front has checked the right to
-    /// write to their topics.
+    /// Opens a transaction if none is open, and adds all of the partitions or none. The front has checked the
+    /// permission to write to their topics.
     ///
     /// Waits while one of the partitions lacks the marker of the sender's last transaction.
     pub async fn add_to_transaction(
@@ -143,8 +143,15 @@ impl Caller {
         loop {
             self.service.await_markers(index, deadline, can_decide).await?;
             let partitions = partitions.iter().copied().collect();
-            let now_ms = self.context().clock.wall_ms();
-            let add = Command::AddToTransaction { id: id.into(), identity, flow, partitions, seen, now_ms };
+            let wall_ms = self.context().clock.wall_ms();
+            let add = Command::AddToTransaction {
+                id: id.into(),
+                identity,
+                flow,
+                partitions,
+                seen,
+                now_ms: wall_ms,
+            };
             index = match self.service.propose_for_transaction(add).await {
                 Err(ServeError::Rejected(Rejection::Transaction(TransactionRejection::MarkersPending {
                     index,
@@ -175,7 +182,7 @@ impl Caller {
         self.service.links.take_group(&image, group).await?;
         self.service.groups.admit_offsets(&self.name(), group, &offsets)?;
         let member = owner.member_in(&image, group);
-        let now_ms = self.context().clock.wall_ms();
+        let wall_ms = self.context().clock.wall_ms();
         let add = Command::AddTransactionOffsets {
             id: id.into(),
             identity,
@@ -183,7 +190,7 @@ impl Caller {
             group: group.into(),
             member,
             offsets,
-            now_ms,
+            now_ms: wall_ms,
         };
         let error = match self.service.propose_unless_outdated(add).await {
             Err(ServeError::Rejected(Rejection::UnknownMember)) => match owner.instance {

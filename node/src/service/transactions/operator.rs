@@ -97,7 +97,7 @@ impl Caller {
         visible.map(|id| self.describe_transaction(&image, id)).collect()
     }
 
-    /// Returns the image in which to describe these ids. A client without rights causes no round of Raft.
+    /// Returns the image in which to describe these ids. A client without permissions causes no round of Raft.
     pub async fn image_to_describe(&self, ids: &[&str]) -> Result<Arc<Image>, ServeError> {
         if ids.iter().any(|id| self.sees(Describe, Resource::TransactionalId(id))) {
             return self.service.newest_image().await;
@@ -142,7 +142,7 @@ impl Caller {
         }
     }
 
-    /// Checks the right to abort a producer's transactions, which an operator has found in partitions.
+    /// Checks the permission to abort a producer's transactions, which an operator has found in partitions.
     pub fn begin_partition_abort(
         &self,
         identity: ProducerIdentity,
@@ -157,7 +157,7 @@ fn known<'i>(image: &'i Image, id: &str) -> Result<&'i TransactionalProducer, Se
     image.transactions.get(id).ok_or_else(|| ServeError::UnknownTransactionalId(id.to_owned()))
 }
 
-/// An abort of a producer's transactions by partition, for which the client has the right.
+/// An abort of a producer's transactions by partition, for which the client has the permission.
 pub struct PartitionAbort<'a> {
     service: &'a Service,
     identity: ProducerIdentity,

@@ -72,7 +72,7 @@ fn filter<'a>(
     })
 }
 
-/// Checks that rules can be used here, and the right of the client.
+/// Checks that rules can be used here, and the permission of the client.
 fn may(call: &Call, operation: AclOperation) -> Result<(), Failure> {
     if !call.context().access.rules_apply() {
         let why = "this cluster does not enforce access control lists; set authorizer.enable on every node";

@@ -5,7 +5,7 @@ use super::configs::source_of;
 use super::repeats::once;
 use super::{Code, NONE, broker_ids, text, topic_name};
 use crate::access::Resource;
-use crate::controller::{Created, NewTopic};
+use crate::controller::{CreatedTopic, NewTopic};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use kafka_protocol::error::ResponseError::{TopicAuthorizationFailed, UnknownTopicId};
@@ -118,7 +118,7 @@ fn assignments(wire: &[CreatableReplicaAssignment]) -> Result<Option<Vec<Vec<Bro
     }
 }
 
-fn with_details(call: &Call, result: CreatableTopicResult, created: &Created) -> CreatableTopicResult {
+fn with_details(call: &Call, result: CreatableTopicResult, created: &CreatedTopic) -> CreatableTopicResult {
     if call.version < TELLS_CONFIGS {
         return result;
     }

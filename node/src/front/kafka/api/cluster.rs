@@ -1,4 +1,4 @@
-//! Metadata, DescribeCluster, DescribeTopicPartitions, answered from this node's image.
+//! Metadata, DescribeCluster, DescribeTopicPartitions, served from this node's image.
 
 use super::repeats::once;
 use super::{
@@ -65,7 +65,7 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
                 let name = topic.name.as_deref().map(ToString::to_string).unwrap_or_default();
                 match call.topic(&image, Describe, topic_ref(&name, topic.topic_id)) {
                     Ok(found) => described(call, &image, &known, found, asked),
-                    // Whether the topic exists is told to those who may create it.
+                    // Only clients that may create the topic learn whether it exists.
                     Err(error) if !matches!(error, ServeError::Denied { .. }) && !denied.contains(&name) => {
                         MetadataResponseTopic::default()
                             .with_error_code(missing(&name, !topic.topic_id.is_nil()))

@@ -7,7 +7,7 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::{code, group_code};
-use crate::front::kafka::late::Committer;
+use crate::front::kafka::late_requests::Committer;
 use crate::service::{OffsetChange, OffsetToCommit, TopicRef};
 use kafka_protocol::error::ResponseError::{
     GroupIdNotFound, GroupSubscribedToTopic, IllegalGeneration, InvalidGroupId, InvalidRequest,
@@ -48,7 +48,7 @@ fn no_group() -> ServeError {
 }
 
 /// A partition of a commit, with an error code if it was refused.
-type Checked = (i32, Option<Code>);
+type CheckedPartition = (i32, Option<Code>);
 
 /// A partition of OffsetCommit or TxnOffsetCommit.
 #[derive(Clone, Copy)]
@@ -81,7 +81,7 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
     let change = call.begin_commit(&request.group_id);
     let image = call.context().image();
     let mut known = Vec::new();
-    let mut checked: Vec<(TopicName, Vec<Checked>)> = Vec::new();
+    let mut checked: Vec<(TopicName, Vec<CheckedPartition>)> = Vec::new();
     for topic in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
         // Once for each topic, and as a code, because the error holds a name of any length.
         let allowed = change.as_ref().map_err(code).and_then(|change| {
@@ -142,9 +142,9 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
 }
 
 /// The committed offset of a partition, if any, or an error code.
-type Found = Result<Option<CommittedOffset>, Code>;
+type OffsetLookup = Result<Option<CommittedOffset>, Code>;
 /// Topic name → partition → result.
-type Fetched = Vec<(String, Vec<(i32, Found)>)>;
+type OffsetsByTopic = Vec<(String, Vec<(i32, OffsetLookup)>)>;
 
 /// `wanted` holds names and partitions; `None` stands for all partitions of the group. With `require_stable`, a
 /// partition for which an open transaction holds an offset gets an error, and the client asks again (KIP-447).
@@ -154,7 +154,7 @@ async fn committed(
     wanted: Option<Vec<(String, Vec<i32>)>>,
     require_stable: bool,
     newest: &mut Option<Arc<Image>>,
-) -> Result<Fetched, ServeError> {
+) -> Result<OffsetsByTopic, ServeError> {
     let (image, all) = call.committed_offsets(group, newest).await?;
     let unstable = if require_stable { call.unstable_offsets(&image, group) } else { BTreeSet::new() };
     let find = |tp| {
@@ -164,7 +164,7 @@ async fn committed(
         if group.is_empty() {
             return Err(no_group());
         }
-        let mut by_topic: BTreeMap<String, Vec<(i32, Found)>> = BTreeMap::new();
+        let mut by_topic: BTreeMap<String, Vec<(i32, OffsetLookup)>> = BTreeMap::new();
         for tp in all.keys().chain(unstable.iter().filter(|tp| !all.contains_key(tp))) {
             if let Some(topic) = image.topics.get(&tp.topic) {
                 by_topic.entry(topic.name.to_string()).or_default().push((tp.partition.0, find(*tp)));
@@ -181,7 +181,7 @@ async fn committed(
 }
 
 /// Returns offset, leader epoch, metadata and error code in wire format. `code` is that of the topic.
-fn wire(found: &Found, code: Code) -> (i64, i32, String, Code) {
+fn wire(found: &OffsetLookup, code: Code) -> (i64, i32, String, Code) {
     match found {
         Ok(Some(committed)) => (
             committed.offset.0,
@@ -233,13 +233,13 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
 }
 
 /// Error code of a topic in the response to OffsetFetch.
-fn right_on(call: &Call, topic: &str) -> Code {
+fn authorization_code(call: &Call, topic: &str) -> Code {
     call.may(Describe, Resource::Topic(topic)).err().map_or(NONE, |error| code(&error))
 }
 
-fn single(call: &Call, fetched: Fetched, code: i16) -> Vec<OffsetFetchResponseTopic> {
+fn single(call: &Call, fetched: OffsetsByTopic, code: i16) -> Vec<OffsetFetchResponseTopic> {
     let topics = fetched.into_iter().map(|(name, partitions)| {
-        let code = if code == NONE { right_on(call, &name) } else { code };
+        let code = if code == NONE { authorization_code(call, &name) } else { code };
         let partitions = partitions.iter().map(|(number, found)| {
             let (offset, epoch, metadata, code) = wire(found, code);
             OffsetFetchResponsePartition::default()
@@ -272,7 +272,7 @@ async fn of_group(
     match fetched {
         Ok(fetched) => {
             let topics = fetched.into_iter().map(|(name, partitions)| {
-                let code = right_on(call, &name);
+                let code = authorization_code(call, &name);
                 let partitions = partitions.iter().map(|(number, found)| {
                     let (offset, epoch, metadata, code) = wire(found, code);
                     OffsetFetchResponsePartitions::default()

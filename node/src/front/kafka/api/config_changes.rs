@@ -2,7 +2,7 @@
 
 use super::cluster::refused;
 use super::configs::{BROKER, GROUP, TOPIC};
-use super::repeats::Tried;
+use super::repeats::EntryCounter;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::controller::settings::{self, SettingsChange};
@@ -97,7 +97,7 @@ fn invalid(key: &str, reason: &str) -> ServeError {
 /// Replaces a resource's whole configuration. Keys that are not named return to their defaults.
 pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
-    let mut named = Tried::default();
+    let mut named = EntryCounter::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name);
@@ -156,7 +156,7 @@ pub async fn incremental_alter(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let mut response = IncrementalAlterConfigsResponse::default();
-    let mut named = Tried::default();
+    let mut named = EntryCounter::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name).map(|topic| &**topic);

@@ -181,9 +181,9 @@ struct Detail {
     documentation: bool,
 }
 
-type Described = Result<Vec<DescribeConfigsResourceResult>, (Code, Option<StrBytes>)>;
+type ConfigsResult = Result<Vec<DescribeConfigsResourceResult>, (Code, Option<StrBytes>)>;
 
-fn describe_topic(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> Described {
+fn describe_topic(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> ConfigsResult {
     let values = call.topic_configs(name).map_err(|error| refused(&error))?;
     Ok(values.iter().filter(|value| wanted(value.key.name)).map(|value| described(value, detail)).collect())
 }
@@ -193,7 +193,7 @@ async fn describe_group(
     name: &str,
     detail: &Detail,
     wanted: impl Fn(&str) -> bool,
-) -> Described {
+) -> ConfigsResult {
     // Earlier releases gave an empty list for any name to all who may read the cluster's configuration.
     let is_visible = check_group_id(name).is_ok() && call.sees(READ_SETTINGS, Resource::Group(name));
     if !is_visible && call.sees(READ_SETTINGS, Resource::Cluster) {
@@ -263,7 +263,7 @@ fn described(value: &TopicValue, detail: &Detail) -> DescribeConfigsResourceResu
 }
 
 /// Describes this node's own configuration. Clients ask each broker for its own.
-fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> Described {
+fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> ConfigsResult {
     let own = call.context().id;
     let image = call.context().image();
     let settings = Settings::of(&image, own);

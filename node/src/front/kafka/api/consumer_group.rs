@@ -118,7 +118,7 @@ pub async fn heartbeat(
 }
 
 /// Restricts a regular expression to topics that the client may describe. The coordinator does not know the
-/// client's rights, so an expression that matches other topics too is replaced by the names of the permitted
+/// client's permissions, so an expression that matches other topics too is replaced by the names of the permitted
 /// ones.
 fn hide_topics(call: &Call, beat: &mut HeartbeatRequest) {
     let longest = ConsumerGroupLimits::default().max_regex_bytes;

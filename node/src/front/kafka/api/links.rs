@@ -10,7 +10,7 @@ use crate::service::cluster::ALTER_ACCESS;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-/// Answers the request's question, or else describes its resources.
+/// Responds to the request's question, or else describes its resources.
 pub async fn describe_configs(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let Some(question) = request.unknown_tagged_fields.get(&STATE_TAG) else {
         return configs::describe(call, request).await;
@@ -27,6 +27,6 @@ pub async fn describe_configs(call: &Call, request: DescribeConfigsRequest) -> D
             DescribeConfigsResult::default().with_error_code(code).with_error_message(why),
         ]);
     }
-    let answer = peer::answer(&context.image(), i32::try_from(context.id.0).unwrap_or(-1), question);
-    response.with_unknown_tagged_fields(answer.map(|answer| (STATE_TAG, answer)).into_iter().collect())
+    let state = peer::respond(&context.image(), i32::try_from(context.id.0).unwrap_or(-1), question);
+    response.with_unknown_tagged_fields(state.map(|state| (STATE_TAG, state)).into_iter().collect())
 }

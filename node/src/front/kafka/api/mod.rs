@@ -9,7 +9,7 @@ pub mod config_changes;
 pub mod configs;
 pub mod consumer_group;
 pub mod fetch;
-pub mod fetch_answer;
+pub mod fetch_response;
 pub mod groups;
 pub mod links;
 pub mod offsets;
@@ -66,7 +66,7 @@ pub fn operations(call: &Call, asked: bool, resource: Resource<'_>) -> i32 {
             Operations::Cluster
         }
     };
-    call.context().access.operations(call.rights.identity(), resource).bits() & defined as i32
+    call.context().access.operations(call.permissions.identity(), resource).bits() & defined as i32
 }
 
 /// The authorized operations on the cluster, which only a client that may describe it learns.

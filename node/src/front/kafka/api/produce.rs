@@ -1,12 +1,12 @@
-//! Produce: appends batches on the task that decoded them, and answers as they become durable.
+//! Produce: appends batches on the task that decoded them, and responds as they become durable.
 
 use super::{NONE, Node, node_of, text, topic_name, topic_of, wire_id};
-use crate::access::quota::{MAX_MUTE, Traffic, Turn};
-use crate::context::meters::Sent;
+use crate::access::quota::{MAX_MUTE, QuotaDelay, Traffic};
+use crate::context::meters::SentVolume;
 use crate::error::ServeError;
-use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
+use crate::front::kafka::call::{Call, DeferredResponse, PendingResponse, Refusal};
 use crate::front::kafka::codes::{code, produce_code};
-use crate::front::kafka::overtaking::{BatchSequence, RefusedBatches};
+use crate::front::kafka::refused_batches::{BatchSequence, RefusedBatches};
 use crate::front::spans;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::{Appends, Overdraft};
@@ -45,7 +45,7 @@ struct ResponsePartition {
     topic: TopicName,
     id: Uuid,
     partition: i32,
-    sent: Sent,
+    sent: SentVolume,
 }
 
 /// Result of one partition: an error code from before the append, or the result of the append.
@@ -73,7 +73,7 @@ pub async fn start(
     overdraft: &mut Overdraft,
     refusals: &mut RefusedBatches,
     client_gone: impl Future<Output = ()>,
-) -> Result<(Pending, Duration), Refusal> {
+) -> Result<(PendingResponse, Duration), Refusal> {
     let began = Instant::now();
     let request: ProduceRequest = call.decode()?;
     let bytes: usize = request
@@ -82,15 +82,15 @@ pub async fn start(
         .flat_map(|topic| &topic.partition_data)
         .map(|partition| partition.records.as_ref().map_or(0, Bytes::len))
         .sum();
-    let mut turn = overdraft.admit(&call, bytes);
-    if turn.is_err() && request.acks == 0 {
-        turn = Box::pin(turn_without_acks(&call, bytes, overdraft)).await;
+    let mut quota_delay = overdraft.admit(&call, bytes);
+    if quota_delay.is_err() && request.acks == 0 {
+        quota_delay = Box::pin(admit_without_acks(&call, bytes, overdraft)).await;
     }
-    let throttled = turn.as_ref().map_or(MAX_MUTE, |turn| turn.throttle);
+    let throttled = quota_delay.as_ref().map_or(MAX_MUTE, |quota_delay| quota_delay.throttle);
     let topic_ids = request.topic_data.iter().filter_map(|topic| {
         topic_of(&call.context().image(), &topic.name, topic.topic_id).map(|known| known.id)
     });
-    call.report_quota(Traffic::Produced, turn.is_ok().then_some(throttled), topic_ids);
+    call.report_quota(Traffic::Produced, quota_delay.is_ok().then_some(throttled), topic_ids);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let span = spans::Request::produce("kafka", partitions, bytes);
     span.record_topic(&call.service.broker, || {
@@ -100,30 +100,34 @@ pub async fn start(
         Some(TopicPartition { topic: known, partition })
     });
     let (settled, settling) = oneshot::channel();
-    let responses = request.acks != 0;
+    let responds = request.acks != 0;
     call.context().meters.kafka.produce.throttle(throttled);
     let finish = move |call: &Call, places: Vec<ResponsePartition>, results: Vec<PartitionOutcome>| {
         count(call, &places, &results);
         span.produced(results.iter().filter_map(|settling| settling.as_ref().ok()));
         call.context().meters.kafka.produce.took.record(began.elapsed());
         let failed = results.iter().any(|result| !matches!(result, Ok(Ok(_))));
-        let answer = match (responses, failed) {
+        let deferred = match (responds, failed) {
             (true, _) => {
-                call.encode(&response(call, places, results, throttled)).map(DeferredAnswer::Answer).ok()
+                call.encode(&response(call, places, results, throttled)).map(DeferredResponse::Encoded).ok()
             }
-            (false, true) => Some(DeferredAnswer::Close),
-            (false, false) => Some(DeferredAnswer::Nothing),
+            (false, true) => Some(DeferredResponse::Close),
+            (false, false) => Some(DeferredResponse::Nothing),
         };
         // Without a response the connection ends. The client may be gone.
-        let _ = answer.map(|answer| settled.send(answer));
+        let _ = deferred.map(|deferred| settled.send(deferred));
     };
-    begin(call, request, turn.err(), refusals, client_gone, finish).await;
-    Ok((Pending::Later(settling), throttled))
+    begin(call, request, quota_delay.err(), refusals, client_gone, finish).await;
+    Ok((PendingResponse::Later(settling), throttled))
 }
 
 /// Waits until the quota admits records that their producer would not send again. If other requests need the memory,
 /// or after a long time, the records overdraw the quota.
-async fn turn_without_acks(call: &Call, bytes: usize, overdraft: &mut Overdraft) -> Result<Turn, ServeError> {
+async fn admit_without_acks(
+    call: &Call,
+    bytes: usize,
+    overdraft: &mut Overdraft,
+) -> Result<QuotaDelay, ServeError> {
     let began = Instant::now();
     while began.elapsed() < Overdraft::MAX_DEBT {
         tokio::select! {
@@ -132,8 +136,8 @@ async fn turn_without_acks(call: &Call, bytes: usize, overdraft: &mut Overdraft)
             () = call.front.building.wanted() => break,
             () = tokio::time::sleep(Overdraft::STEP) => {}
         }
-        if let Ok(turn) = overdraft.admit(call, bytes) {
-            return Ok(turn);
+        if let Ok(quota_delay) = overdraft.admit(call, bytes) {
+            return Ok(quota_delay);
         }
     }
     overdraft.draw(call, bytes)
@@ -170,7 +174,7 @@ async fn begin(
     for topic in request.topic_data {
         let known = topic_of(&image, &topic.name, topic.topic_id);
         let name = known.map_or(&**topic.name, |topic| &*topic.name);
-        let may_write = name.is_empty() || call.rights.may_write(&call.context().access, name);
+        let may_write = name.is_empty() || call.permissions.may_write(&call.context().access, name);
         // A slice of the frame would keep all of it until the response.
         let response_name = topic_name(&topic.name);
         for data in topic.partition_data {
@@ -194,7 +198,7 @@ async fn begin(
                 topic: response_name.clone(),
                 id: topic.topic_id,
                 partition: data.index,
-                sent: Sent::of(&records),
+                sent: SentVolume::of(&records),
             });
             match routing {
                 Routing::Refuse(code) => {
@@ -271,10 +275,11 @@ fn count(call: &Call, places: &[ResponsePartition], results: &[PartitionOutcome]
                 {
                     meters.produce.produced(place.sent, produced.repeats.len());
                 }
-                meters
-                    .answered(result.as_ref().err().map_or(NONE, |error| produce_code(error, call.version)));
+                meters.count_code(
+                    result.as_ref().err().map_or(NONE, |error| produce_code(error, call.version)),
+                );
             }
-            Err(code) => meters.answered(*code),
+            Err(code) => meters.count_code(*code),
         }
     }
 }

@@ -30,9 +30,9 @@ use uuid::Uuid;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// Time for the metadata's leader to answer.
+/// Timeout of a request to the metadata's leader.
 const LEADER_DEADLINE: Duration = Duration::from_secs(2);
-/// Entries by which a member that answers may be behind and still count as caught up: they are on their way.
+/// Entries by which a member that responds may lag and still count as caught up: these entries are in flight.
 const ON_THEIR_WAY: u64 = 100;
 
 /// Describes the members of the metadata's cluster. Only the leader knows how far each of them is, so other nodes ask
@@ -70,12 +70,13 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
         let response = DescribeQuorumResponse::default().with_error_code(NotLeaderOrFollower.code());
         return if call.version >= 2 { response.with_error_message(Some(why)) } else { response };
     };
-    let now_ms = context.clock.wall_ms();
+    let wall_ms = context.clock.wall_ms();
     let state = |id: &u64| {
         let known = members.iter().find(|member| member.node_id == *id);
         let log_end = known.and_then(|member| member.log_end);
-        let answered_ms = known.and_then(|member| member.silent_ms).map(|silent| now_ms - silent as i64);
-        // A member that is silent was up to date when it last answered, as far as anybody can tell.
+        let last_response_ms =
+            known.and_then(|member| member.silent_ms).map(|silent| wall_ms - silent as i64);
+        // A member that is silent was up to date when it last responded, as far as is known.
         let is_behind = log_end.unwrap_or(0) + ON_THEIR_WAY < end.unwrap_or(0);
         let is_copying =
             is_behind && known.and_then(|member| member.silent_ms).is_some_and(|silent| silent < 1_000);
@@ -85,8 +86,8 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
         let state = match call.version {
             0 => state.with_last_fetch_timestamp(-1).with_last_caught_up_timestamp(-1),
             _ => state
-                .with_last_fetch_timestamp(answered_ms.unwrap_or(-1))
-                .with_last_caught_up_timestamp(answered_ms.filter(|_| !is_copying).unwrap_or(-1)),
+                .with_last_fetch_timestamp(last_response_ms.unwrap_or(-1))
+                .with_last_caught_up_timestamp(last_response_ms.filter(|_| !is_copying).unwrap_or(-1)),
         };
         let directory = image.broker(BrokerId(*id)).map_or(Uuid::nil(), |broker| broker.directory);
         if call.version >= 2 { state.with_replica_directory_id(directory) } else { state }
@@ -119,7 +120,7 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
     response.with_nodes(nodes.collect())
 }
 
-/// Returns the progress of all members; nothing if the leader does not answer.
+/// Returns the progress of all members; nothing if the leader does not respond.
 async fn members(context: &Context, leader: Option<u64>) -> Vec<MetadataMember> {
     let own = report::metadata_members(context);
     let Some(leader) = leader.filter(|_| own.is_empty()) else { return own };

@@ -2,16 +2,16 @@
 //! [`crate::access::quota`] enforces them.
 
 use super::cluster::refused;
-use super::repeats::Tried;
+use super::repeats::EntryCounter;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::service::cluster::{ALTER_SETTINGS, READ_SETTINGS};
 use kafka_protocol::error::ResponseError::InvalidRequest;
-use kafka_protocol::messages::alter_client_quotas_request::EntryData as Asked;
+use kafka_protocol::messages::alter_client_quotas_request::EntryData as RequestEntry;
 use kafka_protocol::messages::alter_client_quotas_response::{
-    EntityData as AnsweredEntity, EntryData as Answered,
+    EntityData as ResponseEntity, EntryData as ResponseEntry,
 };
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
@@ -133,32 +133,32 @@ fn wire_entity(entity: &QuotaEntity) -> Vec<EntityData> {
 pub async fn alter(call: &Call, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let mut response = AlterClientQuotasResponse::default();
     let allowed = call.may(ALTER_SETTINGS, Resource::Cluster);
-    let mut tried = Tried::default();
+    let mut counter = EntryCounter::default();
     for entry in request.entries {
         let (code, message) = match &allowed {
-            Ok(()) => alter_one(call, &entry, request.validate_only, &mut tried).await,
+            Ok(()) => alter_one(call, &entry, request.validate_only, &mut counter).await,
             Err(error) => refused(error),
         };
         let entity = entry.entity.into_iter().map(|part| {
-            let answered = AnsweredEntity::default().with_entity_type(part.entity_type);
-            answered.with_entity_name(part.entity_name)
+            let result = ResponseEntity::default().with_entity_type(part.entity_type);
+            result.with_entity_name(part.entity_name)
         });
-        let answered = Answered::default().with_error_code(code).with_error_message(message);
-        response.entries.push(answered.with_entity(entity.collect()));
+        let result = ResponseEntry::default().with_error_code(code).with_error_message(message);
+        response.entries.push(result.with_entity(entity.collect()));
     }
     response
 }
 
 async fn alter_one(
     call: &Call,
-    entry: &Asked,
+    entry: &RequestEntry,
     validate_only: bool,
-    tried: &mut Tried<QuotaEntity>,
+    counter: &mut EntryCounter<QuotaEntity>,
 ) -> (Code, Option<StrBytes>) {
     match change(entry) {
         Err(why) => (InvalidRequest.code(), Some(text(&why))),
         Ok((entity, changes)) => {
-            if let Err(error) = tried.count(entity.clone()) {
+            if let Err(error) = counter.count(entity.clone()) {
                 return refused(&error);
             }
             let only_checks = validate_only || changes.is_empty();
@@ -170,7 +170,7 @@ async fn alter_one(
 
 type Changes = BTreeMap<Arc<str>, Option<u64>>;
 
-fn change(entry: &Asked) -> Result<(QuotaEntity, Changes), String> {
+fn change(entry: &RequestEntry) -> Result<(QuotaEntity, Changes), String> {
     let mut entity = QuotaEntity::default();
     for part in &entry.entity {
         let place = match &*part.entity_type {

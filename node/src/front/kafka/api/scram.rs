@@ -55,7 +55,7 @@ pub fn describe(
     request: &DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
-    // A mirror asks for the keys, with the right that a backup needs for them.
+    // A mirror asks for the keys, with the permission that a backup needs for them.
     let with_keys = request.unknown_tagged_fields.contains_key(&tags::TAG);
     if let Err(error) = call.may(if with_keys { ALTER_ACCESS } else { READ_ACCESS }, Resource::Cluster) {
         let (code, why) = refused(&error);

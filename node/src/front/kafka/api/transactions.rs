@@ -25,7 +25,7 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::{code, producer_id_code, transaction_code};
-use crate::front::kafka::late::Committer;
+use crate::front::kafka::late_requests::Committer;
 use crate::service::TopicRef;
 use crate::service::transactions::{OffsetOwner, TransactionSender};
 use kafka_protocol::error::ResponseError::{
@@ -67,8 +67,8 @@ fn sender<'a>(call: &Call, id: &'a str, identity: ProducerIdentity) -> Transacti
     TransactionSender { id, identity, flow, seen: call.connection.seen(id).max(taken_over) }
 }
 
-/// Checks the right to use `id`, and sends its producer away if this node is marked as slow. Any node serves any id, so
-/// the client would otherwise never look for its coordinator again.
+/// Checks the permission to use `id`, and sends its producer away if this node is marked as slow. Any node serves any
+/// id, so the client would otherwise never look for its coordinator again.
 fn check_served_here(call: &Call, id: &str) -> Result<(), ServeError> {
     call.may_transact(id)?;
     let image = call.context().image();
@@ -196,14 +196,14 @@ pub async fn add_offsets(
     call: &Call,
     request: &AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, Refusal> {
-    let response = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
+    let respond = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
     let id: &str = &request.transactional_id;
     let group: &str = &request.group_id;
     if let Err(error) = check_served_here(call, id).and_then(|()| call.may(Read, Resource::Group(group))) {
-        return answer(code(&error));
+        return respond(code(&error));
     }
     if check_group_id(group).is_err() {
-        return answer(InvalidGroupId.code());
+        return respond(InvalidGroupId.code());
     }
     let sender = sender(call, id, identity(request.producer_id, request.producer_epoch));
     // Usually this connection has just added partitions, and a command would change nothing.
@@ -214,10 +214,10 @@ pub async fn add_offsets(
             .is_ok_and(|producer| producer.changed <= call.connection.seen(id))
     };
     if call.connection.has_opened(id) && is_unchanged(&call.context().image()) {
-        return answer(NONE);
+        return respond(NONE);
     }
     let opened = call.add_to_transaction(sender, &BTreeSet::new()).await;
-    answer(conclude(call, ApiKey::AddOffsetsToTxn, id, opened).await?.err().unwrap_or(NONE))
+    respond(conclude(call, ApiKey::AddOffsetsToTxn, id, opened).await?.err().unwrap_or(NONE))
 }
 
 pub async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {

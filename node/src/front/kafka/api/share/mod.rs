@@ -1,10 +1,10 @@
 //! The requests of share groups (KIP-932).
 
-mod answer;
 pub mod members;
 pub mod offsets;
 pub mod records;
 pub mod request;
+mod response;
 pub mod sessions;
 
 use super::Code;

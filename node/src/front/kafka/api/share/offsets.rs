@@ -1,15 +1,15 @@
-//! DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets. Every node answers them.
+//! DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets. Every node serves them.
 
 use super::request::DescribeShareGroupOffsetsRequest;
 use super::{Status, group_status};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::front::kafka::answer::Answer;
 use crate::front::kafka::api::NONE;
-use crate::front::kafka::api::fetch_answer::Pieces;
+use crate::front::kafka::api::fetch_response::Pieces;
 use crate::front::kafka::api::repeats::{once, partitions_once};
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::group_code;
+use crate::front::kafka::encoded_response::EncodedResponse;
 use crate::link::catalog::tags;
 use crate::service::TopicRef;
 use crate::service::share_admin::SharePartition;
@@ -35,7 +35,7 @@ const LAG: i16 = 1;
 
 /// Describes each group once. As in Kafka, a partition without progress has the offset -1 and no error, even
 /// if it or the group does not exist.
-pub async fn describe(call: &Call, request: DescribeShareGroupOffsetsRequest) -> Answer {
+pub async fn describe(call: &Call, request: DescribeShareGroupOffsetsRequest) -> EncodedResponse {
     let asked: BTreeMap<&str, _> =
         request.0.groups.iter().map(|group| (group.group_id.as_str(), group.topics.as_deref())).collect();
     let described = call.describe_share_groups(&asked.keys().copied().collect::<Vec<_>>()).await;

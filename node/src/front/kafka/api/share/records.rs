@@ -4,19 +4,19 @@
 //! A client over its quota waits before it acquires. Unlike Fetch, the response names no throttle time: the
 //! client would hold back its acknowledgements for as long, while its locks run.
 
-use super::answer::{PartitionAnswer, SessionAnswer};
 use super::request::{AcknowledgementBatch, SessionRequest, ShareAcknowledgeRequest, ShareFetchRequest};
-use super::sessions::{CLOSE_EPOCH, OPEN_EPOCH, Turn};
+use super::response::{PartitionResponse, SessionResponse};
+use super::sessions::{CLOSE_EPOCH, OPEN_EPOCH, SessionView};
 use super::{Status, status};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::front::kafka::answer::Answer;
 use crate::front::kafka::api::cluster::refused;
 use crate::front::kafka::api::{Code, node_of, text};
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::{code, share_fetch_code};
+use crate::front::kafka::encoded_response::EncodedResponse;
 use crate::group::check_share_ids;
-use crate::share::{Acknowledged, Acknowledgements, Receive, Received};
+use crate::share::{Acknowledgements, PendingAcknowledgements, Receive, ReceiveResult};
 use futures::future::{join, join_all};
 use kafka_protocol::error::ResponseError::{InvalidRequest, ShareSessionLimitReached, UnknownTopicId};
 use std::ops::RangeInclusive;
@@ -34,21 +34,21 @@ const RENEW: u8 = 4;
 /// Longest delay of a refusal that is likely to recur. Java's client repeats a fetch at once.
 const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
-pub async fn fetch(call: &Call, request: ShareFetchRequest) -> Answer {
+pub async fn fetch(call: &Call, request: ShareFetchRequest) -> EncodedResponse {
     serve(call, &request.0).await.encode(call, true)
 }
 
-pub async fn acknowledge(call: &Call, request: ShareAcknowledgeRequest) -> Answer {
+pub async fn acknowledge(call: &Call, request: ShareAcknowledgeRequest) -> EncodedResponse {
     serve(call, &request.0).await.encode(call, false)
 }
 
-async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
+async fn serve(call: &Call, request: &SessionRequest) -> SessionResponse {
     let lock = Duration::from_millis(call.context().image().share_settings(&request.group).lock_ms);
-    let turn = match begin(call, request).await {
-        Ok(turn) => turn,
-        Err(status) => return SessionAnswer { status, ..SessionAnswer::default() },
+    let view = match begin(call, request).await {
+        Ok(view) => view,
+        Err(status) => return SessionResponse { status, ..SessionResponse::default() },
     };
-    let mut response = SessionAnswer { lock, ..SessionAnswer::default() };
+    let mut response = SessionResponse { lock, ..SessionResponse::default() };
     let mut saves = Vec::new();
     for (&tp, batches) in &request.partitions {
         response.partitions.entry(tp).or_default();
@@ -58,13 +58,13 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
         }
     }
     if request.epoch == CLOSE_EPOCH {
-        call.front.share_sessions.close(request, &turn, &call.service.shares);
+        call.front.share_sessions.close(request, &view, &call.service.shares);
     }
-    if !saves.is_empty() && !turn.partitions.is_empty() {
+    if !saves.is_empty() && !view.partitions.is_empty() {
         // A fetch from the cache hardly waits, so the save would begin only after it.
         tokio::task::yield_now().await;
     }
-    let (saves, received) = join(join_all(saves), receive(call, request, &turn)).await;
+    let (saves, received) = join(join_all(saves), receive(call, request, &view)).await;
     for (tp, saved) in saves {
         if let Err(error) = saved {
             let partition = response.partitions.entry(tp).or_default();
@@ -73,12 +73,12 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
     }
     let deliveries = match received {
         None => Vec::new(),
-        Some(Ok(Received { partitions, lock, memory })) => {
+        Some(Ok(ReceiveResult { partitions, lock, memory })) => {
             (response.lock, response.memory) = (lock, Some(memory));
             partitions
         }
         // An error of the whole response would report the acknowledgements as failed.
-        Some(Err(error)) => turn.partitions.iter().map(|tp| (*tp, Err(error.clone()))).collect(),
+        Some(Err(error)) => view.partitions.iter().map(|tp| (*tp, Err(error.clone()))).collect(),
     };
     for (tp, delivery) in deliveries {
         let partition = response.partitions.entry(tp).or_default();
@@ -94,7 +94,7 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
 }
 
 /// Checks the request as a whole, and enters its session.
-async fn begin(call: &Call, request: &SessionRequest) -> Result<Turn, Status> {
+async fn begin(call: &Call, request: &SessionRequest) -> Result<SessionView, Status> {
     let pause = || tokio::time::sleep(request.wait.min(REFUSAL_DELAY));
     let allowed = check_share_ids(&request.group, &request.member)
         .and_then(|()| call.may(Read, Resource::Group(&request.group)))
@@ -122,7 +122,7 @@ async fn apply(
     request: &SessionRequest,
     tp: TopicPartition,
     batches: &[AcknowledgementBatch],
-) -> Result<Acknowledged, ServeError> {
+) -> Result<PendingAcknowledgements, ServeError> {
     let outcomes = outcomes(batches, request.is_renewal)?;
     call.acknowledge(&request.group, tp, Acknowledgements::ByMember(request.member.clone(), outcomes)).await
 }
@@ -174,8 +174,12 @@ fn outcomes(
 
 /// Acquires records. Returns `None` if the request wants none, or if its session ends: its client has then
 /// given it up, and the records would stay locked.
-async fn receive(call: &Call, request: &SessionRequest, turn: &Turn) -> Option<Result<Received, ServeError>> {
-    if turn.partitions.is_empty() {
+async fn receive(
+    call: &Call,
+    request: &SessionRequest,
+    view: &SessionView,
+) -> Option<Result<ReceiveResult, ServeError>> {
+    if view.partitions.is_empty() {
         return None;
     }
     // As in Kafka, only a limit of at least 1 byte admits a larger first batch.
@@ -188,27 +192,27 @@ async fn receive(call: &Call, request: &SessionRequest, turn: &Turn) -> Option<R
         member: Some(request.member.clone()),
         is_new_session: request.epoch == OPEN_EPOCH,
         takes_turns: request.takes_turns,
-        partitions: turn.partitions.clone(),
+        partitions: view.partitions.clone(),
         max_records: request.max_records,
         max_bytes: request.max_bytes,
-        wait: turn.wait,
+        wait: view.wait,
         lock: None,
         recipient: call.connection.recipient.clone(),
     };
     tokio::select! {
         biased;
-        () = turn.ended.cancelled() => None,
+        () = view.ended.cancelled() => None,
         received = call.receive(receive) => Some(received),
     }
 }
 
-/// Returns the status for a partition's error, and names the leader in `answer` if that is another broker.
+/// Returns the status for a partition's error, and names the leader in `response` if that is another broker.
 fn failure(
     call: &Call,
     tp: TopicPartition,
     error: &ServeError,
     code: fn(&ServeError) -> Code,
-    response: &mut PartitionAnswer,
+    response: &mut PartitionResponse,
 ) -> Status {
     let image = call.context().image();
     if matches!(error, ServeError::NotLeader { .. } | ServeError::Deposed) {
@@ -218,7 +222,7 @@ fn failure(
         });
     }
     let code = if image.topics.contains_key(&tp.topic) { code(error) } else { UnknownTopicId.code() };
-    call.context().meters.kafka.answered(code);
+    call.context().meters.kafka.count_code(code);
     // The message would reveal the name of a topic id.
     let is_denied = matches!(error, ServeError::Denied { .. });
     (code, (!is_denied).then(|| text(&error.to_string())))

@@ -9,7 +9,7 @@
 //! ```
 
 use crate::front::kafka::call::Decode;
-use crate::front::kafka::shape::{ShapeError, Walk};
+use crate::front::kafka::shape::{FieldReader, ShapeError};
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages;
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ impl Decode for DescribeShareGroupOffsetsRequest {
 }
 
 fn decode(body: &mut Bytes, version: i16, is_fetch: bool) -> Result<SessionRequest, ShapeError> {
-    let mut input = Walk::flexible(body);
+    let mut input = FieldReader::flexible(body);
     let group = input.text()?.into();
     let member = input.text()?.into();
     let epoch = input.int32()?;
@@ -114,8 +114,8 @@ fn decode(body: &mut Bytes, version: i16, is_fetch: bool) -> Result<SessionReque
 
 /// Reads an array of topics. `rest` reads the fields after each partition's number.
 fn for_each_partition(
-    input: &mut Walk<'_>,
-    rest: &mut impl FnMut(&mut Walk<'_>, TopicPartition) -> Result<(), ShapeError>,
+    input: &mut FieldReader<'_>,
+    rest: &mut impl FnMut(&mut FieldReader<'_>, TopicPartition) -> Result<(), ShapeError>,
 ) -> Result<(), ShapeError> {
     for _ in 0..input.count()? {
         let topic = TopicId(Uuid::from_bytes(input.fixed()?));

@@ -1,17 +1,16 @@
-//! Whether a node serves people whom nobody has let in: listeners that other machines can reach, without
-//! authentication.
+//! Detects listeners that other machines can reach without authentication.
 
 use crate::config::{HostPort, NodeConfig, TlsListener};
 
-/// Whether strangers can read or change something on this node.
+/// Whether unauthenticated clients can read or change something on this node.
 pub fn is_open(config: &NodeConfig) -> bool {
     !open_listeners(config).is_empty()
 }
 
-/// Returns the keys or names of the listeners that other machines can reach and that ask nobody who they are, with their
-/// addresses.
+/// Returns the keys or names of the listeners that other machines can reach and that require no authentication, with
+/// their addresses.
 fn open_listeners(config: &NodeConfig) -> Vec<(String, HostPort)> {
-    // Without a login, somebody may do what the rules allow to everybody.
+    // Without a login, a client has the permissions that the ACLs grant to all users.
     let has_rules = config.authorizer_enable && !config.allow_everyone_if_no_acl_found;
     let mut open = Vec::new();
     for listener in
@@ -30,7 +29,7 @@ fn open_listeners(config: &NodeConfig) -> Vec<(String, HostPort)> {
     open
 }
 
-/// Logs a warning if strangers can use this node.
+/// Logs a warning if unauthenticated clients can use this node.
 pub fn warn_if_open(config: &NodeConfig) {
     let open = open_listeners(config);
     if open.is_empty() {

@@ -10,10 +10,10 @@
 
 use super::Status;
 use super::request::RENEWALS;
-use crate::front::kafka::answer::Answer;
 use crate::front::kafka::api::Node;
-use crate::front::kafka::api::fetch_answer::{Pieces, varint};
+use crate::front::kafka::api::fetch_response::{Pieces, varint};
 use crate::front::kafka::call::Call;
+use crate::front::kafka::encoded_response::EncodedResponse;
 use crate::share::Delivery;
 use bytes::BufMut;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use strandline_record::{LeaderEpoch, TopicPartition};
 
 /// Response for one partition.
 #[derive(Default)]
-pub struct PartitionAnswer {
+pub struct PartitionResponse {
     pub fetched: Status,
     pub acknowledged: Status,
     /// The leader, if it is another broker.
@@ -33,15 +33,15 @@ pub struct PartitionAnswer {
 
 /// The response to ShareFetch or ShareAcknowledge.
 #[derive(Default)]
-pub struct SessionAnswer {
+pub struct SessionResponse {
     pub status: Status,
     pub lock: Duration,
-    pub partitions: BTreeMap<TopicPartition, PartitionAnswer>,
+    pub partitions: BTreeMap<TopicPartition, PartitionResponse>,
     pub memory: Option<Reservation>,
 }
 
-impl SessionAnswer {
-    pub fn encode(self, call: &Call, is_fetch: bool) -> Answer {
+impl SessionResponse {
+    pub fn encode(self, call: &Call, is_fetch: bool) -> EncodedResponse {
         if is_fetch {
             let codes = self.partitions.values().map(|partition| partition.fetched.0);
             call.connection.referrals.note_codes(codes);
@@ -73,7 +73,7 @@ impl SessionAnswer {
     }
 }
 
-impl PartitionAnswer {
+impl PartitionResponse {
     fn encode(&self, out: &mut Pieces, is_fetch: bool) {
         if is_fetch {
             out.status(&self.fetched);

@@ -1,23 +1,24 @@
 //! The end of a process after a fatal failure. If the disk hangs, some of its threads wait in the kernel, and the
 //! process stays until they return; its connections would stay open as long, and others would keep waiting for it.
-//! So the connections are closed first, then the reason is told, then the process ends.
+//! So the connections are closed first, then the reason is logged, then the process ends.
 
 use std::os::fd::RawFd;
 use std::sync::OnceLock;
 
-/// Highest descriptor that is looked at. The system gives out the lowest free ones.
+/// Highest descriptor that is examined. The system allocates the lowest free ones.
 const DESCRIPTORS_MAX: libc::rlim_t = 1 << 20;
 /// Time for the last log line, in seconds. Standard error may be a file on the disk that hangs.
-const LAST_WORDS_SECONDS: libc::c_uint = 2;
+const LAST_LOG_SECONDS: libc::c_uint = 2;
 
 /// Descriptor of `/dev/null`, which takes the place of closed connections. Not that of standard error: threads that
-/// still answer requests would write the responses, with their records, into the node's log.
-static NOWHERE: OnceLock<RawFd> = OnceLock::new();
+/// still serve requests would write the responses, with their records, into the node's log.
+static DEV_NULL: OnceLock<RawFd> = OnceLock::new();
 
-/// Opens what [`close_connections`] needs. Call it at the start: at the end there may be no descriptor left.
+/// Opens the descriptor that [`close_connections`] needs. Call it at the start: at the end there may be no descriptor
+/// left.
 pub fn prepare() {
     // SAFETY: a plain system call with a path that ends with a zero. The descriptor is never closed.
-    NOWHERE.get_or_init(|| unsafe { libc::open(c"/dev/null".as_ptr(), libc::O_RDWR | libc::O_CLOEXEC) });
+    DEV_NULL.get_or_init(|| unsafe { libc::open(c"/dev/null".as_ptr(), libc::O_RDWR | libc::O_CLOEXEC) });
 }
 
 /// Calls `then` with each connection of the process, and with each listener if `listeners` is set. Other sockets, such as
@@ -61,13 +62,13 @@ fn close_socket(descriptor: RawFd) {
     // SAFETY: plain system calls on a descriptor that is no longer needed.
     unsafe {
         libc::shutdown(descriptor, libc::SHUT_RDWR);
-        if let Some(nowhere) = NOWHERE.get().copied().filter(|nowhere| *nowhere >= 0) {
+        if let Some(nowhere) = DEV_NULL.get().copied().filter(|nowhere| *nowhere >= 0) {
             libc::dup2(nowhere, descriptor);
         }
     }
 }
 
-/// Ends the process with this code in [`LAST_WORDS_SECONDS`], whatever its threads wait for.
+/// Ends the process with this code in [`LAST_LOG_SECONDS`], whatever its threads wait for.
 pub fn end_soon() {
     extern "C" fn end(_: libc::c_int) {
         // SAFETY: `_exit` may be called in a signal handler, and does not return.
@@ -76,7 +77,7 @@ pub fn end_soon() {
     // SAFETY: the handler only calls `_exit`.
     unsafe {
         libc::signal(libc::SIGALRM, end as extern "C" fn(libc::c_int) as libc::sighandler_t);
-        libc::alarm(LAST_WORDS_SECONDS);
+        libc::alarm(LAST_LOG_SECONDS);
     }
 }
 

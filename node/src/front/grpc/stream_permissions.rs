@@ -1,4 +1,4 @@
-//! The rights of a long stream: each topic is checked once, until users or rules change.
+//! The permissions of a long stream: each topic is checked once, until users or rules change.
 
 use super::convert;
 use super::login::Login;
@@ -9,18 +9,18 @@ use strandline_metadata::AclOperation;
 use strandline_record::{TopicId, TopicPartition};
 use tonic::Status;
 
-/// Most topics of one stream whose answers are remembered.
+/// Most topics of one stream whose decisions are cached.
 const MAX_TOPICS: usize = 10_000;
 
-pub struct StreamRights {
+pub struct StreamPermissions {
     pub login: Login,
     operation: AclOperation,
     checked: BTreeMap<TopicId, Result<(), ServeError>>,
 }
 
-impl StreamRights {
+impl StreamPermissions {
     pub fn new(login: Login, operation: AclOperation) -> Self {
-        StreamRights { login, operation, checked: BTreeMap::new() }
+        StreamPermissions { login, operation, checked: BTreeMap::new() }
     }
 
     /// Prepares for the next request. An error ends the stream: its user was removed or has a new password.
@@ -31,7 +31,7 @@ impl StreamRights {
         Ok(())
     }
 
-    /// Returns the partition if the client has the stream's right on its topic.
+    /// Returns the partition if the client has the stream's permission on its topic.
     pub fn partition(&mut self, topic_id: &[u8], number: i32) -> Result<TopicPartition, ServeError> {
         let tp = convert::topic_partition(topic_id, number)?;
         if !self.login.is_checked {
@@ -41,15 +41,15 @@ impl StreamRights {
             return known.clone().map(|()| tp);
         }
         let caller = &self.login.caller;
-        let response =
+        let decision =
             caller.topic(&caller.context().image(), self.operation, TopicRef::Id(tp.topic)).map(drop);
         // An unknown topic may be known at the next request.
-        if matches!(response, Ok(()) | Err(ServeError::Denied { .. })) {
+        if matches!(decision, Ok(()) | Err(ServeError::Denied { .. })) {
             if self.checked.len() >= MAX_TOPICS {
                 self.checked.clear();
             }
-            self.checked.insert(tp.topic, response.clone());
+            self.checked.insert(tp.topic, decision.clone());
         }
-        response.map(|()| tp)
+        decision.map(|()| tp)
     }
 }

@@ -1,32 +1,32 @@
-//! The rights of one connection, remembered until the rules change. Produce and Fetch ask for the same few
+//! The permissions of one connection, cached until the ACLs change. Produce and Fetch check the same few
 //! topics thousands of times a second.
 
-use super::{Access, Asked, Identity, Resource};
+use super::{Access, Identity, RequestDetails, Resource};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::AclOperation;
 
-/// Maximum topics remembered for one connection. Further ones are decided each time.
+/// Maximum topics cached for one connection. Further topics are checked on each request.
 const MAX_TOPICS: usize = 10_000;
 
-/// A client and what it may do.
+/// A client's identity and its cached permissions on topics.
 #[derive(Debug)]
-pub struct Rights {
+pub struct Permissions {
     identity: Identity,
-    known: Mutex<Known>,
+    known: Mutex<DecisionCache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct DecisionCache {
     /// `Image::access_changed_at` when the decisions were made.
     changed_at: u64,
     topics: BTreeMap<Arc<str>, [Option<bool>; 2]>,
 }
 
-impl Rights {
+impl Permissions {
     pub fn new(identity: Identity) -> Arc<Self> {
-        Arc::new(Rights { identity, known: Mutex::default() })
+        Arc::new(Permissions { identity, known: Mutex::default() })
     }
 
     pub fn identity(&self) -> &Identity {
@@ -47,19 +47,20 @@ impl Rights {
         if !access.rules_apply() {
             return true;
         }
-        let place = usize::from(operation == AclOperation::Write);
+        let index = usize::from(operation == AclOperation::Write);
         let changed_at = access.metadata.image().access_changed_at;
         {
             let mut known = self.known.lock();
             if known.changed_at != changed_at {
-                *known = Known { changed_at, topics: BTreeMap::new() };
+                *known = DecisionCache { changed_at, topics: BTreeMap::new() };
             }
-            if let Some(allowed) = known.topics.get(topic).and_then(|decisions| decisions[place]) {
+            if let Some(allowed) = known.topics.get(topic).and_then(|decisions| decisions[index]) {
                 return allowed;
             }
         }
-        let asked = Asked::by(if operation == AclOperation::Write { "Produce" } else { "Fetch" });
-        let allowed = access.allows(&self.identity, asked, operation, Resource::Topic(topic));
+        let details =
+            RequestDetails::named(if operation == AclOperation::Write { "Produce" } else { "Fetch" });
+        let allowed = access.allows(&self.identity, details, operation, Resource::Topic(topic));
         // A client can make up any number of long names.
         if access.metadata.image().topic_by_name(topic).is_none() {
             return allowed;
@@ -67,7 +68,7 @@ impl Rights {
         let mut known = self.known.lock();
         let is_current = known.changed_at == changed_at;
         if is_current && (known.topics.len() < MAX_TOPICS || known.topics.contains_key(topic)) {
-            known.topics.entry(topic.into()).or_default()[place] = Some(allowed);
+            known.topics.entry(topic.into()).or_default()[index] = Some(allowed);
         }
         allowed
     }

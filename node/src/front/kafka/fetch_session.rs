@@ -24,7 +24,7 @@ use kafka_protocol::error::ResponseError::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
+use strandline_limits::{AffectedClients, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
 
 /// `session_epoch` of a request that ends its session.
 pub const FINAL_EPOCH: i32 = -1;
@@ -49,7 +49,7 @@ impl Default for Limits {
     }
 }
 
-/// The fetch to be answered, after the session has been applied to the request.
+/// The fetch to serve, after the session has been applied to the request.
 #[derive(Debug)]
 pub struct SessionFetch {
     /// [`NO_SESSION`] if there is none.
@@ -84,7 +84,7 @@ pub struct Sessions {
 
 /// The part of a request that concerns its session.
 #[derive(Clone, Copy, Debug)]
-pub struct Ask {
+pub struct FetchSessionRequest {
     pub session: i32,
     pub epoch: i32,
     /// Whether topics are named by id.
@@ -111,23 +111,23 @@ impl Sessions {
     pub fn begin(
         &mut self,
         client: &ClientName,
-        ask: Ask,
+        request: FetchSessionRequest,
         wanted: Vec<(Key, FetchPosition)>,
         forgotten: &[Key],
     ) -> Result<SessionFetch, Code> {
-        if matches!(ask.epoch, FINAL_EPOCH | INITIAL_EPOCH) {
-            if ask.session != NO_SESSION {
-                self.sessions.remove(&ask.session);
+        if matches!(request.epoch, FINAL_EPOCH | INITIAL_EPOCH) {
+            if request.session != NO_SESSION {
+                self.sessions.remove(&request.session);
             }
-            return Ok(self.begin_full(client, ask, wanted));
+            return Ok(self.begin_full(client, request, wanted));
         }
-        let Some(session) = self.sessions.get_mut(&ask.session) else {
+        let Some(session) = self.sessions.get_mut(&request.session) else {
             return Err(FetchSessionIdNotFound.code());
         };
-        if session.by_id != ask.by_id {
+        if session.by_id != request.by_id {
             return Err(FetchSessionTopicIdError.code());
         }
-        let Some(mut partitions) = session.partitions.take_if(|_| session.epoch == ask.epoch) else {
+        let Some(mut partitions) = session.partitions.take_if(|_| session.epoch == request.epoch) else {
             return Err(InvalidFetchSessionEpoch.code());
         };
         for (key, wanted) in wanted {
@@ -136,7 +136,7 @@ impl Sessions {
         for key in forgotten {
             partitions.forget(key);
         }
-        session.used_ms = ask.now_ms;
+        session.used_ms = request.now_ms;
         session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
         let added = partitions.len().saturating_sub(session.partition_slots.amount());
         let has_room = added == 0 || self.partition_slots.has_room(session.partition_slots.owner(), added);
@@ -145,45 +145,45 @@ impl Sessions {
             self.report_refusal(&self.partition_slots);
         }
         if partitions.is_empty() || !has_room {
-            self.sessions.remove(&ask.session);
+            self.sessions.remove(&request.session);
             partitions.unsettle();
             return Ok(SessionFetch { session: NO_SESSION, incremental: false, partitions });
         }
-        Ok(SessionFetch { session: ask.session, incremental: true, partitions })
+        Ok(SessionFetch { session: request.session, incremental: true, partitions })
     }
 
     fn begin_full(
         &mut self,
         client: &ClientName,
-        ask: Ask,
+        request: FetchSessionRequest,
         wanted: Vec<(Key, FetchPosition)>,
     ) -> SessionFetch {
         let mut partitions = Box::new(FetchSet::new(wanted));
-        let is_possible = ask.epoch == INITIAL_EPOCH
+        let is_possible = request.epoch == INITIAL_EPOCH
             && !partitions.is_empty()
-            && !self.sessions.contains_key(&ask.fresh_id)
+            && !self.sessions.contains_key(&request.fresh_id)
             && partitions.index();
         if !is_possible {
             return SessionFetch { session: NO_SESSION, incremental: false, partitions };
         }
         let owner = Arc::new(owner_of(client));
         while let Some(table) = self.table_without_room(&owner, partitions.len()) {
-            if ask.now_ms < self.none_idle_before_ms || self.sessions.is_empty() {
+            if request.now_ms < self.none_idle_before_ms || self.sessions.is_empty() {
                 self.report_refusal(table);
                 return SessionFetch { session: NO_SESSION, incremental: false, partitions };
             }
-            self.drop_oldest_if_idle(ask.now_ms);
+            self.drop_oldest_if_idle(request.now_ms);
         }
         let session = Session {
             epoch: 1,
-            by_id: ask.by_id,
+            by_id: request.by_id,
             partitions: None,
             _slot: self.slots.hold(&owner, 1),
             partition_slots: self.partition_slots.hold(&owner, partitions.len()),
-            used_ms: ask.now_ms,
+            used_ms: request.now_ms,
         };
-        self.sessions.insert(ask.fresh_id, session);
-        SessionFetch { session: ask.fresh_id, incremental: false, partitions }
+        self.sessions.insert(request.fresh_id, session);
+        SessionFetch { session: request.fresh_id, incremental: false, partitions }
     }
 
     /// Returns the table that keeps `owner` from beginning a session with so many partitions.
@@ -209,10 +209,14 @@ impl Sessions {
 
     fn report_refusal(&self, table: &FairTable) {
         let owner = table.largest_owner();
-        self.bottlenecks.refused(Bottleneck { limit: Limit::FetchSessions, owner, affected: Affected::Node });
+        self.bottlenecks.refused(Bottleneck {
+            limit: Limit::FetchSessions,
+            owner,
+            affected: AffectedClients::Node,
+        });
     }
 
-    /// Takes the partitions of an answered request back, unless its session has ended.
+    /// Takes the partitions of a completed request back, unless its session has ended.
     pub fn finish(&mut self, fetch: SessionFetch) {
         if let Some(session) = self.sessions.get_mut(&fetch.session) {
             session.partitions = Some(fetch.partitions);
@@ -234,14 +238,18 @@ mod tests {
         ClientName { user: format!("User:{name}").into(), ..ClientName::default() }
     }
 
-    fn ask(session: i32, epoch: i32, now_ms: u64) -> Ask {
-        Ask { session, epoch, by_id: false, fresh_id: 100 + now_ms as i32, now_ms }
+    fn request(session: i32, epoch: i32, now_ms: u64) -> FetchSessionRequest {
+        FetchSessionRequest { session, epoch, by_id: false, fresh_id: 100 + now_ms as i32, now_ms }
     }
 
     /// Begins and finishes a request that names these partitions. Returns the session of the response.
-    fn fetch(sessions: &mut Sessions, ask: Ask, partitions: &[i32]) -> Result<i32, Code> {
-        let begun =
-            sessions.begin(&user("a"), ask, partitions.iter().map(|n| (key(*n), at(0))).collect(), &[])?;
+    fn fetch(sessions: &mut Sessions, request: FetchSessionRequest, partitions: &[i32]) -> Result<i32, Code> {
+        let begun = sessions.begin(
+            &user("a"),
+            request,
+            partitions.iter().map(|n| (key(*n), at(0))).collect(),
+            &[],
+        )?;
         let session = begun.session;
         sessions.finish(begun);
         Ok(session)
@@ -250,13 +258,14 @@ mod tests {
     #[test]
     fn a_session_keeps_unchanged_partitions_and_drops_forgotten_ones() {
         let mut sessions = cache(Limits::default());
-        let full =
-            sessions.begin(&user("a"), ask(0, 0, 1), (0..3).map(|n| (key(n), at(0))).collect(), &[]).unwrap();
+        let full = sessions
+            .begin(&user("a"), request(0, 0, 1), (0..3).map(|n| (key(n), at(0))).collect(), &[])
+            .unwrap();
         assert_eq!((full.session, full.incremental, due(&full.partitions)), (101, false, vec![0, 1, 2]));
         sessions.finish(full);
 
         let next = sessions
-            .begin(&user("a"), ask(101, 1, 2), vec![(key(3), at(0)), (key(0), at(5))], &[key(1)])
+            .begin(&user("a"), request(101, 1, 2), vec![(key(3), at(0)), (key(0), at(5))], &[key(1)])
             .unwrap();
         assert!(next.incremental);
         assert_eq!(due(&next.partitions), [0, 2, 3], "a new partition comes last");
@@ -267,52 +276,52 @@ mod tests {
     #[test]
     fn unknown_sessions_and_wrong_epochs_are_refused_with_their_own_codes() {
         let sessions = &mut cache(Limits::default());
-        assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
-        assert_eq!(fetch(sessions, ask(7, 1, 2), &[]), Err(FetchSessionIdNotFound.code()));
-        assert_eq!(fetch(sessions, ask(101, 2, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
-        let by_id = Ask { by_id: true, ..ask(101, 1, 2) };
+        assert_eq!(fetch(sessions, request(0, 0, 1), &[0]), Ok(101));
+        assert_eq!(fetch(sessions, request(7, 1, 2), &[]), Err(FetchSessionIdNotFound.code()));
+        assert_eq!(fetch(sessions, request(101, 2, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
+        let by_id = FetchSessionRequest { by_id: true, ..request(101, 1, 2) };
         assert_eq!(fetch(sessions, by_id, &[]), Err(FetchSessionTopicIdError.code()));
-        assert_eq!(fetch(sessions, ask(101, 1, 2), &[]), Ok(101));
-        assert_eq!(fetch(sessions, ask(101, 1, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
+        assert_eq!(fetch(sessions, request(101, 1, 2), &[]), Ok(101));
+        assert_eq!(fetch(sessions, request(101, 1, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
     }
 
     #[test]
-    fn a_session_does_not_continue_before_its_last_request_is_answered() {
+    fn a_session_does_not_continue_before_its_last_request_has_its_response() {
         let sessions = &mut cache(Limits::default());
-        let unanswered = sessions.begin(&user("a"), ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
-        assert_eq!(fetch(sessions, ask(101, 1, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
-        assert_eq!(fetch(sessions, ask(101, 0, 3), &[0, 1]), Ok(103));
-        sessions.finish(unanswered);
+        let in_progress = sessions.begin(&user("a"), request(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
+        assert_eq!(fetch(sessions, request(101, 1, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
+        assert_eq!(fetch(sessions, request(101, 0, 3), &[0, 1]), Ok(103));
+        sessions.finish(in_progress);
         assert_eq!((sessions.sessions.len(), sessions.partition_slots.total()), (1, 2));
     }
 
     #[test]
     fn a_final_epoch_ends_a_session_and_an_initial_epoch_begins_one() {
         let sessions = &mut cache(Limits::default());
-        assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
-        assert_eq!(fetch(sessions, ask(101, 0, 2), &[0]), Ok(102));
-        assert_eq!(fetch(sessions, ask(102, -1, 3), &[0]), Ok(NO_SESSION));
-        assert_eq!(fetch(sessions, ask(0, 0, 4), &[0, 0]), Ok(NO_SESSION), "a partition is named twice");
+        assert_eq!(fetch(sessions, request(0, 0, 1), &[0]), Ok(101));
+        assert_eq!(fetch(sessions, request(101, 0, 2), &[0]), Ok(102));
+        assert_eq!(fetch(sessions, request(102, -1, 3), &[0]), Ok(NO_SESSION));
+        assert_eq!(fetch(sessions, request(0, 0, 4), &[0, 0]), Ok(NO_SESSION), "a partition is named twice");
         assert_eq!((sessions.sessions.len(), sessions.partition_slots.total()), (0, 0));
     }
 
     #[test]
     fn a_full_cache_drops_only_idle_sessions() {
         let sessions = &mut cache(Limits { sessions: 1, partitions: 10, idle_ms: 100 });
-        assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
-        assert_eq!(fetch(sessions, ask(0, 0, 50), &[0]), Ok(NO_SESSION));
-        assert_eq!(fetch(sessions, ask(0, 0, 101), &[0]), Ok(201));
-        assert_eq!(fetch(sessions, ask(101, 1, 102), &[]), Err(FetchSessionIdNotFound.code()));
-        assert_eq!(fetch(sessions, ask(0, 0, 900), &Vec::from_iter(0..11)), Ok(NO_SESSION));
+        assert_eq!(fetch(sessions, request(0, 0, 1), &[0]), Ok(101));
+        assert_eq!(fetch(sessions, request(0, 0, 50), &[0]), Ok(NO_SESSION));
+        assert_eq!(fetch(sessions, request(0, 0, 101), &[0]), Ok(201));
+        assert_eq!(fetch(sessions, request(101, 1, 102), &[]), Err(FetchSessionIdNotFound.code()));
+        assert_eq!(fetch(sessions, request(0, 0, 900), &Vec::from_iter(0..11)), Ok(NO_SESSION));
     }
 
     #[test]
     fn a_session_that_outgrows_the_cache_ends_with_all_its_partitions_due() {
         let mut sessions = cache(Limits { sessions: 1, partitions: 1, idle_ms: 100 });
-        let mut full = sessions.begin(&user("a"), ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
+        let mut full = sessions.begin(&user("a"), request(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
         full.partitions.settle(0);
         sessions.finish(full);
-        let last = sessions.begin(&user("a"), ask(101, 1, 2), vec![(key(1), at(0))], &[]).unwrap();
+        let last = sessions.begin(&user("a"), request(101, 1, 2), vec![(key(1), at(0))], &[]).unwrap();
         assert_eq!((last.session, last.incremental, due(&last.partitions)), (NO_SESSION, false, vec![0, 1]));
         assert_eq!(sessions.partition_slots.total(), 0);
     }
@@ -324,12 +333,12 @@ mod tests {
         for limits in [few_sessions, few_partitions] {
             let sessions = &mut cache(limits);
             for now_ms in 0..18 {
-                assert_ne!(fetch(sessions, ask(0, 0, now_ms), &[0]), Ok(NO_SESSION));
+                assert_ne!(fetch(sessions, request(0, 0, now_ms), &[0]), Ok(NO_SESSION));
             }
-            assert_eq!(fetch(sessions, ask(0, 0, 18), &[0]), Ok(NO_SESSION));
-            let other = sessions.begin(&user("b"), ask(0, 0, 19), vec![(key(0), at(0))], &[]).unwrap();
+            assert_eq!(fetch(sessions, request(0, 0, 18), &[0]), Ok(NO_SESSION));
+            let other = sessions.begin(&user("b"), request(0, 0, 19), vec![(key(0), at(0))], &[]).unwrap();
             assert_eq!(other.session, 119);
-            assert_eq!(fetch(sessions, ask(100, 1, 20), &[]), Ok(100), "its sessions go on");
+            assert_eq!(fetch(sessions, request(100, 1, 20), &[]), Ok(100), "its sessions go on");
             assert_eq!(sessions.bottlenecks.recent()[0].bottleneck.owner, Owner::Client(user("a")));
         }
     }
@@ -337,9 +346,9 @@ mod tests {
     #[test]
     fn epochs_wrap_to_one() {
         let sessions = &mut cache(Limits::default());
-        assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
+        assert_eq!(fetch(sessions, request(0, 0, 1), &[0]), Ok(101));
         sessions.sessions.get_mut(&101).unwrap().epoch = i32::MAX;
-        assert_eq!(fetch(sessions, ask(101, i32::MAX, 2), &[]), Ok(101));
-        assert_eq!(fetch(sessions, ask(101, 1, 3), &[]), Ok(101));
+        assert_eq!(fetch(sessions, request(101, i32::MAX, 2), &[]), Ok(101));
+        assert_eq!(fetch(sessions, request(101, 1, 3), &[]), Ok(101));
     }
 }

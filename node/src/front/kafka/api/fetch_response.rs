@@ -15,7 +15,7 @@
 
 use super::{Code, Node};
 use crate::context::meters::records_in;
-use crate::front::kafka::answer::{Answer, Piece};
+use crate::front::kafka::encoded_response::{EncodedResponse, Piece};
 use crate::front::kafka::fetch_set::{SentOffsets, TopicKey};
 use crate::link::catalog::tags::STATE_TAG;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -30,7 +30,7 @@ const NODE_ENDPOINTS: i16 = 16;
 
 /// Response for one partition.
 #[derive(Debug)]
-pub struct PartitionAnswer {
+pub struct PartitionResponse {
     pub number: i32,
     pub code: Code,
     pub high_watermark: i64,
@@ -49,9 +49,9 @@ pub struct PartitionAnswer {
     pub skipped: Bytes,
 }
 
-impl PartitionAnswer {
+impl PartitionResponse {
     pub fn error(number: i32, code: Code) -> Self {
-        PartitionAnswer {
+        PartitionResponse {
             number,
             code,
             high_watermark: -1,
@@ -114,7 +114,7 @@ impl Records {
 }
 
 /// The fields of a response besides its partitions.
-pub struct FetchAnswer<'a> {
+pub struct FetchResponseFields<'a> {
     pub version: i16,
     pub correlation: i32,
     pub throttle_ms: i32,
@@ -128,9 +128,9 @@ pub struct FetchAnswer<'a> {
     pub registry_mark: Option<[u8; 16]>,
 }
 
-impl FetchAnswer<'_> {
+impl FetchResponseFields<'_> {
     /// Encodes the response. Consecutive partitions of the same topic are written together.
-    pub fn encode(&self, mut partitions: Vec<(TopicKey, PartitionAnswer)>) -> Answer {
+    pub fn encode(&self, mut partitions: Vec<(TopicKey, PartitionResponse)>) -> EncodedResponse {
         let mut out = Pieces::begin(self.correlation);
         let flexible = self.version >= FLEXIBLE;
         if flexible {
@@ -162,7 +162,7 @@ impl FetchAnswer<'_> {
         out.finish()
     }
 
-    fn partition(&self, out: &mut Pieces, partition: &mut PartitionAnswer) {
+    fn partition(&self, out: &mut Pieces, partition: &mut PartitionResponse) {
         let open = &mut out.open;
         open.put_i32(partition.number);
         open.put_i16(partition.code);
@@ -254,7 +254,7 @@ impl FetchAnswer<'_> {
 /// Writes the tagged fields of a partition. Like Kafka, it names a leader only if the response can also
 /// contain its address: a client may connect at once (kafka-python does, and fails if it does not know the
 /// broker).
-fn tags(out: &mut BytesMut, partition: &PartitionAnswer, names_leaders: bool) {
+fn tags(out: &mut BytesMut, partition: &PartitionResponse, names_leaders: bool) {
     let mut fields = Vec::new();
     if let Some((epoch, end)) = partition.diverging {
         let mut field = BytesMut::new();
@@ -300,7 +300,7 @@ pub(super) struct Pieces {
 impl Pieces {
     /// Begins a response with its correlation id.
     pub fn begin(correlation: i32) -> Self {
-        let mut open = Answer::begin();
+        let mut open = EncodedResponse::begin();
         open.put_i32(correlation);
         Pieces { open, first: None, others: Vec::new() }
     }
@@ -326,9 +326,9 @@ impl Pieces {
         }
     }
 
-    pub fn finish(mut self) -> Answer {
+    pub fn finish(mut self) -> EncodedResponse {
         self.close();
-        Answer::new(self.first.expect("closed above"), self.others)
+        EncodedResponse::new(self.first.expect("closed above"), self.others)
     }
 }
 
@@ -340,7 +340,7 @@ mod tests {
     use strandline_record::{Offset, ProducerId};
     use uuid::Uuid;
 
-    fn bytes_of(response: Answer) -> Bytes {
+    fn bytes_of(response: EncodedResponse) -> Bytes {
         let mut bytes =
             Bytes::from(response.pieces().filter_map(Piece::in_memory).collect::<Vec<_>>().concat());
         let length = bytes.split_to(4);
@@ -352,7 +352,7 @@ mod tests {
     fn the_library_decodes_every_version_correctly() {
         let id = Uuid::from_u128(7);
         let records = Bytes::from(vec![5; 300]);
-        let full = || PartitionAnswer {
+        let full = || PartitionResponse {
             high_watermark: 12,
             stable_end: 10,
             log_start: 3,
@@ -366,19 +366,19 @@ mod tests {
             ],
             preferred_replica: 2,
             records: Records::Memory(records.clone()),
-            ..PartitionAnswer::error(1, 0)
+            ..PartitionResponse::error(1, 0)
         };
-        let moved = || PartitionAnswer {
+        let moved = || PartitionResponse {
             leader: Some((9, 4)),
             diverging: Some((3, 11)),
-            ..PartitionAnswer::error(2, 6)
+            ..PartitionResponse::error(2, 6)
         };
         let endpoints =
             [Node { id: BrokerId(9), host: StrBytes::from_static_str("there"), port: 9094, rack: None }];
         for version in 4..=18 {
             let topic = || if version >= 13 { TopicKey::Id(id) } else { TopicKey::Name("t".into()) };
             let partitions = vec![(topic(), full()), (topic(), moved())];
-            let response = FetchAnswer {
+            let response = FetchResponseFields {
                 version,
                 correlation: 77,
                 throttle_ms: 5,

@@ -1,5 +1,5 @@
-//! Keeps what logins need current: the cluster's secret, the first password of super users, and the keys that
-//! verify tokens.
+//! The task that keeps the data for logins current: the cluster's secret, the first password of super users, and the
+//! keys that verify tokens.
 
 use super::Access;
 use crate::config::TlsListener;
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops. Does nothing in a cluster without logins and rules, unless its gRPC listener uses TLS:
 /// the next step is to demand logins, one node after another, and then all gateways need the secret.
-pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
+pub async fn keep_current(access: Arc<Access>, stopping: CancellationToken) {
     let config = &access.config;
     let has_logins = access.has_logins()
         || access.rules_apply()
@@ -30,7 +30,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
     let mut images = access.metadata.images();
     let mut reported = None;
     loop {
-        // The secret is needed as soon as the cluster exists, so changes of the metadata count, too.
+        // The secret is needed as soon as the cluster exists, so a change of the metadata also ends the wait.
         let waits_for_secret = super::login::cluster_secret(&access.metadata.image()).is_none();
         let is_due = tokio::select! {
             biased;
@@ -54,7 +54,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
     }
 }
 
-/// Proposes a secret if the cluster has none. The first one that is agreed on stays.
+/// Proposes a secret if the cluster has none. The first secret that is committed stays.
 async fn agree_on_secret(access: &Access) {
     let image = access.metadata.image();
     let can_have_one = image.cluster_id.is_some() && image.metadata_version >= ACCESS_CONTROL_SINCE;

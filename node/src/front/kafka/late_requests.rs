@@ -1,10 +1,11 @@
 //! Detection of late requests. A client that gets no response in time opens a new connection and continues
 //! there. Its earlier request may still be on the way.
 //!
-//! - It must not replace a newer commit. A member uses one connection to its coordinator at a time, so a commit counts
-//!   only on the newest connection that the member has used ([`LateCommits`]).
+//! - It must not replace a newer commit. A member uses one connection to its coordinator at a time, so a commit is
+//!   accepted only on the newest connection that the member has used ([`LateCommits`]).
 //! - It must not act on the producer's next transaction (KAFKA-17754), which has the same epoch before KIP-890. So it
-//!   counts only if nothing has changed the transactional id behind its connection's back ([`Connection::seen`]).
+//!   is accepted only if the transactional id has not changed without its connection's knowledge
+//!   ([`Connection::seen`]).
 //!
 //! For that, a connection remembers the Raft index at which it was accepted, and that of its own last change of the id.
 //! Its commands are refused if the id has changed after both, and the node closes the connection. A live client

@@ -4,7 +4,7 @@ use super::frame::LENGTH_BYTES;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 use strandline_limits::InFlight;
-use strandline_storage::disk::Pinned;
+use strandline_storage::disk::PinnedBytes;
 
 /// Initial size of the buffer for a response, enough for one about a single partition.
 const RESPONSE_BYTES: usize = 128;
@@ -12,14 +12,14 @@ const RESPONSE_BYTES: usize = 128;
 /// A response, as pieces that are written one after the other. Record batches are separate pieces, so that
 /// they are not copied.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct EncodedResponse {
     /// The unwritten pieces. None is empty.
     pieces: VecDeque<Piece>,
     /// The part of `fetch.inflight.max.bytes` for its records.
     memory: Option<InFlight>,
 }
 
-impl Answer {
+impl EncodedResponse {
     /// Creates a response. `first` begins with four bytes for the length, which is filled in here.
     pub fn new(mut first: BytesMut, others: Vec<Piece>) -> Self {
         let total = first.len() - LENGTH_BYTES + others.iter().map(Piece::len).sum::<usize>();
@@ -28,12 +28,12 @@ impl Answer {
         let mut pieces = VecDeque::from(others);
         pieces.retain(|piece| piece.len() > 0);
         pieces.push_front(Piece::Memory(first.freeze()));
-        Answer { pieces, memory: None }
+        EncodedResponse { pieces, memory: None }
     }
 
     /// Holds `memory` until the response is written.
     pub fn holding(self, memory: Option<InFlight>) -> Self {
-        Answer { memory, ..self }
+        EncodedResponse { memory, ..self }
     }
 
     /// Returns a buffer with room for the length.
@@ -59,7 +59,7 @@ impl Answer {
     }
 
     /// Returns the first pinned piece with the bytes before it, if at most one piece is before it.
-    pub fn next_pinned(&mut self) -> Option<(&[u8], &mut Pinned)> {
+    pub fn next_pinned(&mut self) -> Option<(&[u8], &mut PinnedBytes)> {
         let mut pieces = self.pieces.iter_mut();
         match (pieces.next()?, pieces.next()) {
             (Piece::Pinned(pinned), _) => Some((&[], pinned)),
@@ -90,7 +90,7 @@ impl Answer {
 #[derive(Debug)]
 pub enum Piece {
     Memory(Bytes),
-    Pinned(Pinned),
+    Pinned(PinnedBytes),
 }
 
 impl Piece {

@@ -5,7 +5,7 @@ use crate::error::ServeError;
 use strandline_wire::v1::{self, *};
 use tonic::{Response, Status};
 
-pub type Answer<T> = Result<Response<T>, Status>;
+pub type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A response, or a part of one, that can report a failure.
 pub trait Reply {
@@ -28,7 +28,7 @@ macro_rules! replies {
 strandline_wire::for_replies!(replies);
 
 /// A gRPC service that turns results into responses.
-pub trait Answers {
+pub trait Respond {
     /// Converts an error, in the wording of this service.
     fn error(&self, error: &ServeError) -> v1::Error;
 
@@ -36,12 +36,12 @@ pub trait Answers {
         result.unwrap_or_else(|error| R::failed(self.error(&error)))
     }
 
-    fn answer<R: Reply>(&self, result: Result<R, ServeError>) -> Answer<R> {
+    fn respond<R: Reply>(&self, result: Result<R, ServeError>) -> RpcResult<R> {
         Ok(Response::new(self.reply(result)))
     }
 
-    /// Answers with a response that has nothing but the error.
-    fn done<R: Reply + Default>(&self, result: Result<(), ServeError>) -> Answer<R> {
-        self.answer(result.map(|()| R::default()))
+    /// Returns a response whose only content is the error, if there is one.
+    fn done<R: Reply + Default>(&self, result: Result<(), ServeError>) -> RpcResult<R> {
+        self.respond(result.map(|()| R::default()))
     }
 }
