@@ -32,7 +32,7 @@ const DRAIN_LOOK: Duration = Duration::from_millis(200);
 
 /// A topic as it was created.
 #[derive(Clone, Debug)]
-pub struct Created {
+pub struct CreatedTopic {
     pub id: TopicId,
     pub partitions: i32,
     pub replication: i32,
@@ -56,18 +56,18 @@ pub struct NewTopic {
 impl Controller {
     /// Creates a topic. A number of replicas that the request names is refused if the cluster has fewer nodes; nodes
     /// that are down count until they have been replaced.
-    pub async fn create_topic(&self, new: NewTopic) -> Result<Created, ServeError> {
+    pub async fn create_topic(&self, new: NewTopic) -> Result<CreatedTopic, ServeError> {
         let may_grow = new.replication.is_none();
         self.create(new, may_grow).await
     }
 
     /// Creates a topic that gets fewer replicas than asked for if the cluster has fewer nodes, and the others when
     /// there are more.
-    pub async fn create_growing_topic(&self, new: NewTopic) -> Result<Created, ServeError> {
+    pub async fn create_growing_topic(&self, new: NewTopic) -> Result<CreatedTopic, ServeError> {
         self.create(new, true).await
     }
 
-    async fn create(&self, new: NewTopic, may_grow: bool) -> Result<Created, ServeError> {
+    async fn create(&self, new: NewTopic, may_grow: bool) -> Result<CreatedTopic, ServeError> {
         // An older image could lack a live broker, or still contain a topic that was deleted.
         self.context.metadata.linearize().await?;
         let config = self.config_for_new_topics(&self.context.image());
@@ -140,7 +140,7 @@ impl Controller {
         let defaults = self.context.own_topic_defaults(&image);
         let configs =
             topic_values(&settings, Some(&inherited), &image.cluster_defaults(), defaults, replication);
-        Ok(Created { id, partitions, replication: replication as i32, configs })
+        Ok(CreatedTopic { id, partitions, replication: replication as i32, configs })
     }
 
     fn config_for_new_topics(&self, image: &Image) -> NodeConfig {

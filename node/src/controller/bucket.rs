@@ -97,7 +97,7 @@ async fn read_everywhere(context: &Context, image: &Image, id: Uuid) -> Result<(
 }
 
 /// Makes the calls of a reader for the node that checks. Leaders report failing puts and deletions, which cost no record.
-pub async fn answer(context: &Context, request: &CheckBucketRequest) -> CheckBucketReply {
+pub async fn respond(context: &Context, request: &CheckBucketRequest) -> CheckBucketReply {
     let read = async {
         let id = Uuid::parse_str(&request.id).map_err(|error| error.to_string())?;
         let path = id_path(context.image().cluster_id.unwrap_or_default(), id);

@@ -54,7 +54,7 @@ pub async fn ask(
     Ok(reply.partitions.iter().filter_map(report).collect())
 }
 
-/// Asks several brokers for the sizes of their logs. Those that do not answer, and nodes of earlier releases, are
+/// Asks several brokers for the sizes of their logs. Those that do not respond, and nodes of earlier releases, are
 /// missing in the result.
 pub async fn ask_sizes(
     context: &Context,
@@ -117,8 +117,8 @@ async fn request(
     }
 }
 
-/// Answers for this node.
-pub fn answer(broker: &Broker, request: &LogEndsRequest) -> LogEndsReply {
+/// Responds for this node.
+pub fn respond(broker: &Broker, request: &LogEndsRequest) -> LogEndsReply {
     let context = broker.context();
     let end = |asked: &Wire| {
         let tp = named(asked)?;

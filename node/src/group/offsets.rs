@@ -1,5 +1,5 @@
-//! Committed offsets. A commit is checked inside `apply` (generation and member, or an empty group) and
-//! answered afterwards.
+//! Committed offsets. A commit is checked inside `apply` (generation and member, or an empty group) and gets its
+//! response afterwards.
 //!
 //! A commit may arrive after its client has given up on it and made newer ones, perhaps through another
 //! coordinator. If the client numbers its commits, the member takes this node's place as the proposer, so `apply`
@@ -9,7 +9,7 @@
 //! connection of a member. That rule does not fit the SDK, which has one connection for each Tokio runtime.
 
 use super::Groups;
-use super::cell::Coordinated;
+use super::cell::ProtocolState;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use aws_lc_rs::digest;
@@ -138,12 +138,12 @@ impl Groups {
             let previous_ms = state.last_commit_ms.replace(now.mono_ms);
             let pause_ms = previous_ms.map_or(0, |previous_ms| now.mono_ms - previous_ms);
             match state.group.as_mut() {
-                Some(Coordinated::Classic(state)) => {
+                Some(ProtocolState::Classic(state)) => {
                     let member =
                         state.commit_check(member, instance, generation, now).map_err(ServeError::Group)?;
                     Ok(Committer { member, is_classic: false, pause_ms })
                 }
-                Some(Coordinated::Consumer(state)) => {
+                Some(ProtocolState::Consumer(state)) => {
                     let epoch = generation.map(|generation| GroupEpoch(generation.0));
                     let is_classic = state.is_classic(member);
                     let member =
@@ -181,7 +181,7 @@ impl Groups {
 
     /// Deletes a group without members, with its offsets.
     pub async fn delete(self: &Arc<Self>, group: &str) -> Result<(), ServeError> {
-        // Makes commits that were answered before this known here, so that none of them counts as newer.
+        // Makes commits that were acknowledged before this known here, so that none of them counts as newer.
         self.context.metadata.linearize().await?;
         let command = Command::DeleteGroup { group: group.into() };
         if is_about_unknown_group(&self.context.image(), &command) {

@@ -72,19 +72,19 @@ pub struct ShareMembers {
 struct Sessions {
     /// Time of each member's last heartbeat, without this node's pauses.
     heard_ms: BTreeMap<Arc<str>, u64>,
-    leaders: BTreeMap<Arc<str>, LeadersSeen>,
+    leaders: BTreeMap<Arc<str>, LastSeenLeaders>,
     /// Held during a change, because all but one of several concurrent proposals would be rejected.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The leaders of a member's partitions at its last heartbeat.
 #[derive(Debug, Default)]
-struct LeadersSeen {
+struct LastSeenLeaders {
     /// The sum of their epochs.
     epochs: i64,
     reminder_ms: Option<u64>,
     /// Whether that heartbeat got a response. franz-go reports a connection that ends before its first one.
-    was_answered: bool,
+    got_response: bool,
 }
 
 impl ShareMembers {
@@ -140,7 +140,7 @@ impl ShareMembers {
         let now_ms = self.context.now_ms();
         let Some(sessions) = groups.get_mut(&beat.group) else { return false };
         let seen = sessions.leaders.entry(beat.member.clone()).or_default();
-        if !std::mem::replace(&mut seen.was_answered, true) {
+        if !std::mem::replace(&mut seen.got_response, true) {
             return false;
         }
         if std::mem::replace(&mut seen.epochs, epochs) != epochs {
@@ -151,7 +151,7 @@ impl ShareMembers {
         let mut held = image.inherited_locks(&beat.group, &beat.member).into_iter();
         let has_returned =
             held.any(|(tp, node)| image.partition(tp).is_some_and(|it| it.leader == Some(node)));
-        seen.was_answered = !has_returned;
+        seen.got_response = !has_returned;
         has_returned
     }
 

@@ -36,18 +36,18 @@ impl Default for LastValues {
 
 impl LastValues {
     /// Takes the records that the two sides have in the next range of offsets.
-    pub fn take(&mut self, here: impl Iterator<Item = Record>, there: impl Iterator<Item = Record>) {
-        let mut there = there.peekable();
-        for own in here {
-            while let Some(other) = there.next_if(|other| other.offset < own.offset) {
+    pub fn take(&mut self, local: impl Iterator<Item = Record>, remote: impl Iterator<Item = Record>) {
+        let mut remote = remote.peekable();
+        for own in local {
+            while let Some(other) = remote.next_if(|other| other.offset < own.offset) {
                 self.take_one(Side::There, &other);
             }
-            match there.next_if(|other| other.offset == own.offset) {
+            match remote.next_if(|other| other.offset == own.offset) {
                 Some(_) => self.replace(&own),
                 None => self.take_one(Side::Here, &own),
             }
         }
-        there.for_each(|other| self.take_one(Side::There, &other));
+        remote.for_each(|other| self.take_one(Side::There, &other));
     }
 
     fn take_one(&mut self, side: Side, record: &Record) {
@@ -115,10 +115,10 @@ mod tests {
         })
     }
 
-    fn difference(here: &str, there: &str) -> Option<(Offset, Side)> {
+    fn difference(local: &str, remote: &str) -> Option<(Offset, Side)> {
         let mut values = LastValues::default();
         loop {
-            values.take(log(here), log(there));
+            values.take(log(local), log(remote));
             if let Some(first) = values.first() {
                 return Some(first);
             }
@@ -128,8 +128,12 @@ mod tests {
 
     #[test]
     fn only_a_last_value_that_one_side_lacks_is_a_difference() {
-        for (here, there) in [("aba", ".ba"), ("aAb", "..b"), (".Ab", "aAb"), ("a.a", ".aa")] {
-            assert_eq!((difference(here, there), difference(there, here)), (None, None), "{here} {there}");
+        for (local, remote) in [("aba", ".ba"), ("aAb", "..b"), (".Ab", "aAb"), ("a.a", ".aa")] {
+            assert_eq!(
+                (difference(local, remote), difference(remote, local)),
+                (None, None),
+                "{local} {remote}"
+            );
         }
         assert_eq!(difference("a.b", "..b"), Some((Offset(0), Side::Here)));
         assert_eq!(difference("a.b", ".Ab"), Some((Offset(0), Side::Here)));

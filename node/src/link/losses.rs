@@ -1,7 +1,7 @@
 //! The losses of a link that no later comparison of log ends would show. Each is stored before the copy passes it, and
 //! stays until an operator accepts it or the topic is copied anew.
 
-use super::steer::orders::set_topics;
+use super::control::orders::set_topics;
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
@@ -12,8 +12,8 @@ use strandline_metadata::version::LINK_LOSSES_SINCE;
 use strandline_metadata::{Command, Image};
 use strandline_record::{Offset, TopicId, TopicPartition};
 
-/// Stores that offsets were deleted before they were copied here, or `back`. A partition has one note for each
-/// direction, which spans all such offsets. Before metadata version 8, only the nodes' counters have them.
+/// Stores that offsets were deleted before they were copied to this cluster, or `back`. A partition has one note for
+/// each direction, which spans all such offsets. Before metadata version 8, only the nodes' counters have them.
 pub async fn note_missed(
     context: &Context,
     tp: TopicPartition,

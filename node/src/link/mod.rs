@@ -1,24 +1,24 @@
 //! Links to other clusters: the tasks that copy records, offsets and settings, and that change the direction of topics.
-//! The modules of `strandline_core::link` have the rules.
+//! *Local* means this cluster, and *remote* the one at the other end of the link. The modules of
+//! `strandline_core::link` have the rules.
 //!
 //! In a cluster without links, nothing here runs.
 
-pub mod board;
 pub mod catalog;
 pub mod check;
 pub mod compare;
+pub mod control;
 mod groups;
 mod last_values;
 mod losses;
 pub mod pull;
 mod push;
 pub mod remote;
-pub mod steer;
+pub mod tracker;
 mod verify;
 
 use crate::context::Context;
 use crate::partition::broker::Broker;
-use board::Board;
 use futures::FutureExt;
 use remote::Remotes;
 use std::collections::BTreeMap;
@@ -27,6 +27,7 @@ use strandline_metadata::links::{LinkNote, LinksDelta};
 use strandline_metadata::{Delta, Image};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tracker::ProgressTracker;
 
 /// This node's part of all links.
 pub struct Links {
@@ -34,8 +35,8 @@ pub struct Links {
     pub broker: Arc<Broker>,
     /// Connections to the other clusters.
     pub remotes: Remotes,
-    pub board: Board,
-    arrivals: groups::Arrivals,
+    pub tracker: ProgressTracker,
+    arrivals: groups::GroupArrivals,
     /// Whether the image that the broker has applied has a link.
     applied: watch::Sender<bool>,
 }
@@ -55,7 +56,7 @@ impl Links {
             context,
             broker,
             remotes,
-            board: Board::default(),
+            tracker: ProgressTracker::default(),
             arrivals: Default::default(),
             applied,
         })
@@ -69,7 +70,7 @@ impl Links {
         tasks.spawn(self.clone().for_each_link(groups::queues::run).boxed());
         tasks.spawn(self.clone().for_each_link(pull::run).boxed());
         tasks.spawn(self.clone().for_each_link(push::run).boxed());
-        tasks.spawn(self.clone().for_each_link(steer::run).boxed());
+        tasks.spawn(self.clone().for_each_link(control::run).boxed());
     }
 
     /// Takes note of an image that partitions and groups have applied.
@@ -83,7 +84,7 @@ impl Links {
         let of_cluster =
             || !(delta.partitions.is_empty() && delta.topics.is_empty() && delta.brokers.is_empty());
         if of_links || is_linked && of_cluster() {
-            self.board.sweep(image, self.context.id);
+            self.tracker.sweep(image, self.context.id);
             self.remotes.prune();
             self.applied.send_replace(is_linked);
         }

@@ -1,4 +1,4 @@
-//! Reads a partition again on both sides and compares the records, in bounded steps at its leader here.
+//! Reads a partition again on both sides and compares the records, in bounded steps at its local leader.
 //!
 //! The node keeps nothing between steps: the caller passes a cursor back, so a verification survives a change of leader.
 //! It covers the offsets that both sides had committed when it began, and the copy must reach the last stable offset
@@ -7,7 +7,7 @@
 use super::Links;
 use super::last_values::{LastValues, Side};
 use super::pull::records::{
-    AnswerComparison, committed_in, compare_answer, off_runtime, record_bytes, skips_of,
+    ResponseComparison, committed_in, compare_response, off_runtime, record_bytes, skips_of,
 };
 use super::pull::survey::{TAIL_BATCHES, first_record, tail};
 use super::remote::{EARLIEST, Isolation, LATEST, Remote, RemoteError};
@@ -30,9 +30,10 @@ const STEP_TIME: Duration = Duration::from_secs(2);
 /// Size of one read, where everything is compared and where a sample is.
 const READ_BYTES: usize = 4 << 20;
 const SAMPLE_BYTES: usize = 256 << 10;
-/// Smallest read. Reads begin small and grow while the other cluster answers, because a quota refuses large ones for good.
+/// Smallest read. Reads begin small and grow while the other cluster responds, because a quota refuses large ones for
+/// good.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// Longest wait for one read there. With [`STEP_TIME`], it is below the SDK's time-out for a request.
+/// Longest wait for one remote read. With [`STEP_TIME`], it is below the SDK's time-out for a request.
 const READ_TIME: Duration = Duration::from_secs(6);
 /// Most reads in a row that a quota refuses or delays.
 const REFUSALS_MAX: u32 = 60;
@@ -65,7 +66,7 @@ struct Cursor {
 }
 
 /// The result of reading one side.
-enum Read<T> {
+enum ReadOutcome<T> {
     Records(T),
     /// The offset is below this log start offset.
     BeginsAt(Offset),
@@ -129,7 +130,7 @@ pub async fn step(
         response: VerifyLinkResponse::default(),
     };
     if !verifier.is_copied && linked.opened_at.len() <= tp.partition.get() as usize {
-        // The partition was added here, and has never had a counterpart.
+        // The partition was added locally, and has never had a counterpart.
         return Ok(verifier.response);
     }
     let mut cursor = match cursor {
@@ -152,38 +153,38 @@ pub async fn step(
             break;
         }
     }
-    links.board.update(tp, verifier.epoch, linked.state, |progress| progress.verified = cursor.compared);
+    links.tracker.update(tp, verifier.epoch, linked.state, |progress| progress.verified = cursor.compared);
     Ok(verifier.response)
 }
 
 impl Verifier<'_> {
     /// Chooses the offsets to compare, and checks that the copy is not longer than its original.
     async fn begin(&mut self, all: bool) -> Result<Cursor, ServeError> {
-        // The copy's end is read before that of the original, which is here if the topic does not pull.
+        // The copy's end is read before that of the original, which is local if the topic does not pull.
         self.partition.prepare_append().await;
         let before = self.partition.copy_ends()?;
-        let stable_there = self.offset_there(LATEST, Isolation::Committed).await?;
-        let end_there = self.offset_there(LATEST, Isolation::Uncommitted).await?;
-        let start_there = self.offset_there(EARLIEST, Isolation::Uncommitted).await?;
+        let remote_stable_end = self.remote_offset(LATEST, Isolation::Committed).await?;
+        let remote_end = self.remote_offset(LATEST, Isolation::Uncommitted).await?;
+        let remote_start = self.remote_offset(EARLIEST, Isolation::Uncommitted).await?;
         let ends = self.partition.copy_ends()?;
         let stable_end = ends.stable_end.filter(|_| ends.is_settled).ok_or(ServeError::OffsetNotAvailable)?;
-        let mut start = ends.log_start.max(start_there);
+        let mut start = ends.log_start.max(remote_start);
         if self.linked.since_ms.is_some() && ends.log_start == Offset::ZERO {
             start = start.max(first_record(&self.partition, self.epoch).await?.unwrap_or(ends.log_end));
         }
-        let mut end = stable_end.min(stable_there);
+        let mut end = stable_end.min(remote_stable_end);
         if !self.is_copied {
             let number = usize::try_from(self.partition.tp().partition.get()).unwrap_or(usize::MAX);
             end = end.min(self.linked.opened_at.get(number).copied().unwrap_or(Offset::ZERO));
-        } else if self.linked.state.pulls() && end_there < before.high_watermark {
+        } else if self.linked.state.pulls() && remote_end < before.high_watermark {
             self.differs(
-                end_there,
+                remote_end,
                 format!("the other log ends, but the copy goes on to offset {}", before.high_watermark),
             );
-        } else if !self.linked.state.pulls() && ends.log_end < stable_there {
+        } else if !self.linked.state.pulls() && ends.log_end < remote_stable_end {
             self.differs(
                 ends.log_end,
-                format!("this log ends, but the other one goes on to offset {stable_there}"),
+                format!("this log ends, but the other one goes on to offset {remote_stable_end}"),
             );
         }
         let mut cursor = Cursor {
@@ -191,7 +192,7 @@ impl Verifier<'_> {
             whole_from: start.get(),
             end: end.get(),
             start: start.get(),
-            owed: if self.linked.state.pulls() { stable_there.get() } else { stable_end.get() },
+            owed: if self.linked.state.pulls() { remote_stable_end.get() } else { stable_end.get() },
             read_bytes: SAMPLE_BYTES,
             last_values: (all && ends.is_compacted).then(LastValues::default),
             ..Cursor::default()
@@ -213,12 +214,12 @@ impl Verifier<'_> {
         let tp = self.partition.tp();
         let from = Offset(cursor.position);
         let data = match self.fetch(from, cursor).await? {
-            Read::Records(data) => data,
-            Read::BeginsAt(start) => {
+            ReadOutcome::Records(data) => data,
+            ReadOutcome::BeginsAt(start) => {
                 cursor.position = start.get();
                 return Ok(());
             }
-            Read::Nothing => return Ok(()),
+            ReadOutcome::Nothing => return Ok(()),
         };
         let bytes = record_bytes(&data);
         let own = match self.partition.read_for_copy(self.epoch, from, 2 * bytes, ReadUpTo::StableEnd).await {
@@ -229,8 +230,8 @@ impl Verifier<'_> {
             own => own?,
         };
         let skips = skips_of(&self.linked, tp.partition);
-        let AnswerComparison { comparison, unreadable } =
-            compare_answer(&self.links.context, tp.topic, own.clone(), data.clone(), skips.clone(), None)
+        let ResponseComparison { comparison, unreadable } =
+            compare_response(&self.links.context, tp.topic, own.clone(), data.clone(), skips.clone(), None)
                 .await?;
         self.response.bytes += bytes as u64;
         let reached = comparison.difference.map_or(comparison.end, |it| it.offset).get().min(cursor.end);
@@ -243,9 +244,9 @@ impl Verifier<'_> {
         if let Some(mut values) = cursor.last_values.take() {
             let take = move || {
                 let sides = [own.committed(), committed_in(&data, from, &skips)];
-                let [here, there] =
+                let [local, remote] =
                     sides.map(|it| it.batches.records().take_while(move |it| it.offset.get() < reached));
-                values.take(here, there);
+                values.take(local, remote);
                 values
             };
             cursor.last_values = Some(off_runtime(&self.links.context, bytes, take).await?);
@@ -288,7 +289,7 @@ impl Verifier<'_> {
         cursor.replaced_until = Some(until);
         if cursor.position < until {
             match self.read(original, Offset(cursor.position), cursor).await? {
-                Read::Records(batches) => {
+                ReadOutcome::Records(batches) => {
                     cursor.position = batches.end().get();
                     let bytes = batches.bytes().len();
                     let replace = move || {
@@ -297,14 +298,14 @@ impl Verifier<'_> {
                     };
                     return off_runtime(&self.links.context, bytes, replace).await;
                 }
-                Read::BeginsAt(start) => cursor.position = start.get(),
-                Read::Nothing => {}
+                ReadOutcome::BeginsAt(start) => cursor.position = start.get(),
+                ReadOutcome::Nothing => {}
             }
             return Ok(Some(values));
         }
         // It may also have removed the value and its tombstone from this side since the value was read.
         match self.read(side, offset, cursor).await? {
-            Read::Records(batches) => {
+            ReadOutcome::Records(batches) => {
                 let end = batches.end();
                 let bytes = batches.bytes().len();
                 let list = move || batches.records().map(|record| record.offset).collect::<BTreeSet<_>>();
@@ -318,8 +319,8 @@ impl Verifier<'_> {
                 }
                 values.forget(side, |at| at < end && !present.contains(&at));
             }
-            Read::BeginsAt(start) => values.forget(side, |at| at < start),
-            Read::Nothing => {}
+            ReadOutcome::BeginsAt(start) => values.forget(side, |at| at < start),
+            ReadOutcome::Nothing => {}
         }
         Ok(Some(values))
     }
@@ -338,7 +339,7 @@ impl Verifier<'_> {
 
     async fn stable_end(&self, side: Side) -> Result<Offset, ServeError> {
         if side == Side::There {
-            return self.offset_there(LATEST, Isolation::Committed).await;
+            return self.remote_offset(LATEST, Isolation::Committed).await;
         }
         self.partition.prepare_append().await;
         self.partition.copy_ends()?.stable_end.ok_or(ServeError::OffsetNotAvailable)
@@ -350,7 +351,7 @@ impl Verifier<'_> {
         side: Side,
         from: Offset,
         cursor: &mut Cursor,
-    ) -> Result<Read<CommittedBatches>, ServeError> {
+    ) -> Result<ReadOutcome<CommittedBatches>, ServeError> {
         let context = &self.links.context;
         let skips = skips_of(&self.linked, self.partition.tp().partition);
         let read = match side {
@@ -358,28 +359,32 @@ impl Verifier<'_> {
                 match self.partition.read_for_copy(self.epoch, from, READ_BYTES, ReadUpTo::StableEnd).await {
                     Ok(own) => off_runtime(context, own.batches.len(), move || own.committed()).await?,
                     Err(ServeError::OffsetOutOfRange { log_start, .. }) if log_start > from => {
-                        return Ok(Read::BeginsAt(log_start));
+                        return Ok(ReadOutcome::BeginsAt(log_start));
                     }
                     Err(error) => return Err(error),
                 }
             }
             Side::There => match self.fetch(from, cursor).await? {
-                Read::Records(data) => {
+                ReadOutcome::Records(data) => {
                     off_runtime(context, record_bytes(&data), move || committed_in(&data, from, &skips))
                         .await?
                 }
-                Read::BeginsAt(start) => return Ok(Read::BeginsAt(start)),
-                Read::Nothing => return Ok(Read::Nothing),
+                ReadOutcome::BeginsAt(start) => return Ok(ReadOutcome::BeginsAt(start)),
+                ReadOutcome::Nothing => return Ok(ReadOutcome::Nothing),
             },
         };
         if read.batches.is_empty() {
-            return cursor.await_records(from).await.map(|()| Read::Nothing);
+            return cursor.await_records(from).await.map(|()| ReadOutcome::Nothing);
         }
-        Ok(Read::Records(read.batches))
+        Ok(ReadOutcome::Records(read.batches))
     }
 
-    /// Reads there. A throttled response is an order to wait (KIP-219), which the next read obeys.
-    async fn fetch(&mut self, from: Offset, cursor: &mut Cursor) -> Result<Read<PartitionData>, ServeError> {
+    /// Reads the remote log. A throttled response is an order to wait (KIP-219), which the next read obeys.
+    async fn fetch(
+        &mut self,
+        from: Offset,
+        cursor: &mut Cursor,
+    ) -> Result<ReadOutcome<PartitionData>, ServeError> {
         let most = if cursor.position < cursor.whole_from { SAMPLE_BYTES } else { READ_BYTES };
         let max_bytes = cursor.read_bytes.clamp(READ_BYTES_MIN, most);
         let topic = self.partition.topic();
@@ -389,7 +394,7 @@ impl Verifier<'_> {
         match fetched {
             Ok(Ok(data)) => {
                 (cursor.read_bytes, cursor.refusals) = (max_bytes + max_bytes / 4, 0);
-                return Ok(Read::Records(data));
+                return Ok(ReadOutcome::Records(data));
             }
             Ok(Err(RemoteError::Code(ResponseError::ThrottlingQuotaExceeded))) | Err(_) => {
                 if cursor.refusals >= REFUSALS_MAX {
@@ -403,17 +408,17 @@ impl Verifier<'_> {
                 sleep(PAUSE * cursor.refusals.min(5)).await;
             }
             Ok(Err(RemoteError::Code(ResponseError::OffsetOutOfRange))) => {
-                match self.offset_there(EARLIEST, Isolation::Uncommitted).await? {
-                    start if start > from => return Ok(Read::BeginsAt(start)),
+                match self.remote_offset(EARLIEST, Isolation::Uncommitted).await? {
+                    start if start > from => return Ok(ReadOutcome::BeginsAt(start)),
                     _ => self.differs(from, "the other log has become shorter".to_owned()),
                 }
             }
             Ok(Err(error)) => return Err(other_cluster(error)),
         }
-        Ok(Read::Nothing)
+        Ok(ReadOutcome::Nothing)
     }
 
-    async fn offset_there(&self, timestamp: i64, isolation: Isolation) -> Result<Offset, ServeError> {
+    async fn remote_offset(&self, timestamp: i64, isolation: Isolation) -> Result<Offset, ServeError> {
         let partition = (&**self.partition.topic(), self.partition.tp().partition.get());
         let listed = self.remote.list_offsets(&[partition], timestamp, isolation).await.pop();
         let listed = listed.expect("there is an answer for each partition").map_err(other_cluster)?;

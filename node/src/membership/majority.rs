@@ -19,7 +19,7 @@ const PROBLEM: &str = "majority";
 /// Result of probing every voter.
 struct ProbeResults {
     voters: usize,
-    /// Voters that did not answer, with address and error.
+    /// Voters that did not respond, with address and error.
     silent: BTreeMap<u64, String>,
 }
 
@@ -50,7 +50,7 @@ async fn probe_voters(context: &Context) -> ProbeResults {
     ProbeResults { silent: join_all(asked).await.into_iter().flatten().collect(), voters: voters.len() }
 }
 
-/// Returns the reason why node `id` does not answer at `address`, or `None` if it does.
+/// Returns the reason why node `id` does not respond at `address`, or `None` if it does.
 async fn probe(context: &Context, id: u64, address: &str) -> Option<String> {
     match context.peers.probe(address, context.id.0, PROBE_DEADLINE).await {
         Ok(reply) if reply.broker_id == id => None,

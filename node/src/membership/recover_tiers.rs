@@ -3,7 +3,7 @@
 
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use strandline_bucket::{Bucket, BucketError, Entry, Header, PartitionDir, Piece, Survey, id_path};
+use strandline_bucket::{Bucket, BucketError, BucketLog, Entry, Header, ObjectSpan, PartitionDir, id_path};
 use strandline_metadata::Image;
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::LeaderEpoch;
@@ -48,7 +48,7 @@ async fn catch_up(
         Some(Entry::Abandoned(_)) => true,
         Some(Entry::Ended) | None => false,
     });
-    let Survey { start, mut pieces } = Survey::of(dir, &listing);
+    let BucketLog { start, mut spans } = BucketLog::of(dir, &listing);
     match start {
         // Only a rewind lowers the start, and it begins a leader epoch.
         Some((written, start)) if written > epoch && start < log.log_start => log.cut(start),
@@ -56,20 +56,20 @@ async fn catch_up(
         None => {}
     }
     let known = log.runs.last().map(|run| (run.name, run.end));
-    pieces.retain(|piece| piece.end > log.log_start && Some((piece.run, piece.end)) > known);
-    if let Some(first) = pieces.first().filter(|first| known.is_some_and(|(name, _)| name != first.run)) {
+    spans.retain(|span| span.end > log.log_start && Some((span.run, span.end)) > known);
+    if let Some(first) = spans.first().filter(|first| known.is_some_and(|(name, _)| name != first.run)) {
         log.cut(first.run.base.max(log.log_start));
     }
-    // A hole near the end is an unfinished upload: nothing from there on was agreed, so the disks have it.
-    let follows_hole = |at: &usize| {
-        let end = pieces[..*at].last().map_or(log.end(), |before| before.end);
-        pieces[*at].name.base > end.max(pieces[*at].run.base)
+    // A gap near the end is an unfinished upload: nothing from there on was agreed, so the disks have it.
+    let follows_gap = |at: &usize| {
+        let end = spans[..*at].last().map_or(log.end(), |before| before.end);
+        spans[*at].name.base > end.max(spans[*at].run.base)
     };
-    let hole = (pieces.len().saturating_sub(OVERTAKING_OBJECTS)..pieces.len()).find(follows_hole);
-    pieces.truncate(hole.unwrap_or(usize::MAX));
-    for pieces in pieces.chunks(CONCURRENT_READS) {
-        let reads: Vec<_> = pieces.iter().map(|piece| read_header(bucket, dir, piece)).collect();
-        for (header, &Piece { run, name, bytes, end }) in join_all(reads).await.into_iter().zip(pieces) {
+    let first_after_gap = (spans.len().saturating_sub(OVERTAKING_OBJECTS)..spans.len()).find(follows_gap);
+    spans.truncate(first_after_gap.unwrap_or(usize::MAX));
+    for spans in spans.chunks(CONCURRENT_READS) {
+        let reads: Vec<_> = spans.iter().map(|span| read_header(bucket, dir, span)).collect();
+        for (header, &ObjectSpan { run, name, bytes, end }) in join_all(reads).await.into_iter().zip(spans) {
             let epochs = match header {
                 Ok(header) => header.epochs,
                 // Readers report it. It must not cost the objects behind it.
@@ -83,9 +83,13 @@ async fn catch_up(
             log.add(Run { name: run, end, objects: 1, bytes, max_timestamp_ms, age_time_ms }, &epochs)?;
         }
     }
-    Ok(pieces.len())
+    Ok(spans.len())
 }
 
-async fn read_header(bucket: &dyn Bucket, dir: &PartitionDir, piece: &Piece) -> Result<Header, BucketError> {
-    Header::read(bucket, &dir.object(piece.run, &piece.name), &piece.name).await
+async fn read_header(
+    bucket: &dyn Bucket,
+    dir: &PartitionDir,
+    span: &ObjectSpan,
+) -> Result<Header, BucketError> {
+    Header::read(bucket, &dir.object(span.run, &span.name), &span.name).await
 }

@@ -179,7 +179,7 @@ impl Session {
     }
 }
 
-/// Completes when a new connection to `addr` gets a prompt answer or refusal. A request that still waits then is on a
+/// Completes when a new connection to `addr` gets a prompt response or refusal. A request that still waits then is on a
 /// dead connection, and not on a slow network.
 pub async fn overtake(context: &Context, addr: &str) {
     tokio::time::sleep(SILENCE).await;

@@ -1,4 +1,4 @@
-//! A partition as the links between clusters use it. Only its leader copies, in either direction.
+//! The operations on a partition that links between clusters use. Only its leader copies, in either direction.
 //!
 //! Every change of a topic's link state begins a leader epoch. So the caller reads [`CopyEnds`] once, names that epoch in
 //! each later call, and starts again when a call is refused because of it.
@@ -122,13 +122,13 @@ impl Partition {
     }
 
     /// Raises the log start to that of the other side, but at most to the high watermark. Returns the log start; while it
-    /// is below `there`, call again when the high watermark has risen.
-    pub fn follow_log_start(&self, epoch: LeaderEpoch, there: Offset) -> Result<Offset, CopyError> {
+    /// is below `remote_start`, call again when the high watermark has risen.
+    pub fn follow_log_start(&self, epoch: LeaderEpoch, remote_start: Offset) -> Result<Offset, CopyError> {
         self.event(|state, deferred| {
             deferred.skips_tick = true;
             self.check_pulls(state, epoch)?;
             let core = &self.leading(state, None)?.core;
-            let to = there.min(core.high_watermark());
+            let to = remote_start.min(core.high_watermark());
             let log_start = state.log_start(core.log_start());
             if log_start < to { Ok(self.move_log_start(state, to)?) } else { Ok(log_start) }
         })
@@ -187,8 +187,9 @@ impl Partition {
         }
     }
 
-    /// Lets retention and compaction, on all replicas, remove records below `offset`: the way back no longer needs them.
-    /// `None` lets them remove any. While a topic has a way back, each leadership begins by keeping everything.
+    /// Lets retention and compaction, on all replicas, remove records below `offset`: reverse replication no longer
+    /// needs them. `None` lets them remove any. While a topic has reverse replication, each leadership begins by
+    /// keeping everything.
     pub fn release_below(&self, epoch: LeaderEpoch, offset: Option<Offset>) -> Result<(), ServeError> {
         self.event(|state, deferred| {
             deferred.skips_tick = true;
@@ -215,7 +216,7 @@ impl Partition {
             log_start,
             log_end: core.log_end(),
             high_watermark: core.high_watermark(),
-            stable_end: self.log.stable_end_cached(core.high_watermark()),
+            stable_end: self.log.cached_last_stable_offset(core.high_watermark()),
             is_settled: core.offsets_available(),
             is_compacted,
         })

@@ -34,7 +34,7 @@ impl CutState {
     }
 }
 
-/// The right to change the log of a replica without a role. Its task must finish it.
+/// Exclusive access to the log of a replica without a role. Its task must finish it.
 #[must_use]
 pub(super) struct LogCut {
     partition: Arc<Partition>,

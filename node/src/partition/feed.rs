@@ -12,12 +12,12 @@ use tokio::sync::OwnedSemaphorePermit;
 /// State of one follower on its replication stream.
 pub struct Feed {
     pub session: Arc<ReplicaSession>,
-    pub outstanding: Option<Outstanding>,
+    pub outstanding: Option<OutstandingFetch>,
     /// Whether the last request asked for records that were visible when the response before it was sent.
     /// Newer ones do not count, since a busy log always has some.
     pub lags: bool,
     /// The request for which data is read from disk, and the state of that read.
-    cold: Option<(Outstanding, ColdRead)>,
+    cold: Option<(OutstandingFetch, ColdRead)>,
     /// Offsets sent on this stream. Those sent on an earlier stream may never have arrived.
     pub sent_high_watermark: Offset,
     pub sent_log_start: Offset,
@@ -45,7 +45,7 @@ impl Feed {
     }
 
     /// Notes a request. `high_watermark` is that of the leader.
-    pub fn requested(&mut self, request: Outstanding, high_watermark: Offset) {
+    pub fn requested(&mut self, request: OutstandingFetch, high_watermark: Offset) {
         // Nothing was sent on a new stream.
         let visible =
             if self.sent_high_watermark > Offset::ZERO { self.sent_high_watermark } else { high_watermark };
@@ -55,7 +55,7 @@ impl Feed {
 
     /// Takes the finished read for this request, or says that it is under way. Drops a read for an older
     /// request.
-    pub fn take_cold(&mut self, request: Outstanding) -> Option<ColdRead> {
+    pub fn take_cold(&mut self, request: OutstandingFetch) -> Option<ColdRead> {
         match self.cold.take_if(|(of, read)| *of != request || matches!(read, ColdRead::Done(..))) {
             Some((of, read)) => (of == request).then_some(read),
             None => self.cold.as_ref().map(|_| ColdRead::UnderWay),
@@ -63,7 +63,7 @@ impl Feed {
     }
 
     /// Notes that the disk is read for this request. Returns `false` if that was already the case.
-    pub fn begin_cold(&mut self, request: Outstanding) -> bool {
+    pub fn begin_cold(&mut self, request: OutstandingFetch) -> bool {
         let is_new = self.cold.as_ref().is_none_or(|(of, _)| *of != request);
         if is_new {
             self.cold = Some((request, ColdRead::UnderWay));
@@ -72,7 +72,7 @@ impl Feed {
     }
 
     /// Stores the result of a read, unless the follower has sent another request since.
-    pub fn end_cold(&mut self, request: Outstanding, batches: Batches, place: OwnedSemaphorePermit) {
+    pub fn end_cold(&mut self, request: OutstandingFetch, batches: Batches, place: OwnedSemaphorePermit) {
         if let Some((of, cold)) = &mut self.cold
             && *of == request
         {
@@ -102,7 +102,7 @@ impl Feed {
 
 /// A follower's request without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outstanding {
+pub struct OutstandingFetch {
     pub number: u64,
     pub from: Offset,
 }
@@ -119,7 +119,7 @@ mod tests {
         let newer = session();
         let mut feeds = BTreeMap::new();
         let offsets = (Offset(6), Offset(1));
-        let outstanding = Some(Outstanding { number: 1, from: Offset(6) });
+        let outstanding = Some(OutstandingFetch { number: 1, from: Offset(6) });
 
         let feed = Feed::on(&mut feeds, &older).unwrap();
         assert!(!feed.has_unsent_offsets(offsets.0, offsets.1), "it has not asked");
@@ -143,7 +143,7 @@ mod tests {
         let mut feed = Feed::new(Arc::new(ReplicaSession::new(BrokerId(2), BrokerEpoch(7))));
         let mut lags = |from, sent: Option<i64>, high_watermark| {
             feed.sent_high_watermark = sent.map_or(feed.sent_high_watermark, Offset);
-            feed.requested(Outstanding { number: 1, from: Offset(from) }, Offset(high_watermark));
+            feed.requested(OutstandingFetch { number: 1, from: Offset(from) }, Offset(high_watermark));
             feed.lags
         };
         assert!(lags(0, None, 100), "the first request on this stream");

@@ -40,7 +40,7 @@ pub(super) enum FenceCheck {
 
 /// The partition's side: only these methods see its state.
 impl Partition {
-    /// Checks that the topic takes clients' writes. Only the leader answers for that.
+    /// Checks that the topic takes clients' writes. Only the leader decides that.
     pub(super) fn check_open(&self, state: &State, epoch: Option<LeaderEpoch>) -> Result<(), ServeError> {
         let Some(closed) = state.link.closed_state() else { return Ok(()) };
         self.leading(state, epoch)?;

@@ -1,4 +1,4 @@
-//! Reaction to journal flushes, as leader and as follower.
+//! Handles journal flushes, as leader and as follower.
 
 use super::{DeferredActions, Partition, RoleState, State};
 use strandline_core::partition::Effects;

@@ -1,9 +1,9 @@
 //! Consumer reads from a follower in the same rack (KIP-392).
 //!
-//! A follower serves records below the high watermark that its current leader has sent it: up to there all
-//! replicas agree. It never answers that an offset is out of range, because only the leader knows that
-//! (hazard 12). An offset that it lacks may still arrive, or the leader has it. It computes the stable end from its
-//! own log, which has every marker below that high watermark.
+//! A follower serves records below the high watermark that its current leader has sent it: up to there all replicas
+//! agree. It never reports that an offset is out of range, because only the leader knows that (hazard 12). An offset
+//! that it lacks may still arrive, or the leader has it. It computes the stable end from its own log, which has every
+//! marker below that high watermark.
 
 use super::{Fetched, Partition, ReadRequest, RoleState, ServeError};
 use strandline_limits::Reservation;
@@ -11,7 +11,7 @@ use strandline_record::{BrokerId, LeaderEpoch, Offset};
 
 /// Position of this replica under one leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Following {
+struct FollowerPosition {
     leader: BrokerId,
     epoch: LeaderEpoch,
     truncations: u64,
@@ -26,7 +26,7 @@ impl Partition {
         memory: &Reservation,
     ) -> Result<Fetched, ServeError> {
         let following = self.following(request.leader_epoch)?;
-        let Following { leader, epoch, high_watermark, .. } = following;
+        let FollowerPosition { leader, epoch, high_watermark, .. } = following;
         let log_start = self.clients_start();
         let ask_leader = || ServeError::NotLeader { leader: Some(leader), epoch };
         // Only the leader reads the bucket.
@@ -69,7 +69,7 @@ impl Partition {
     }
 
     /// Returns the position of this follower, if the current leader has sent it a high watermark.
-    fn following(&self, asked: Option<LeaderEpoch>) -> Result<Following, ServeError> {
+    fn following(&self, asked: Option<LeaderEpoch>) -> Result<FollowerPosition, ServeError> {
         let state = self.state.view();
         if state.stopped {
             return Err(ServeError::ShuttingDown);
@@ -93,6 +93,6 @@ impl Partition {
             return Err(ServeError::OffsetNotAvailable);
         }
         let high_watermark = core.high_watermark().min(self.log.log_end());
-        Ok(Following { leader, epoch: current, truncations: self.log.truncations(), high_watermark })
+        Ok(FollowerPosition { leader, epoch: current, truncations: self.log.truncations(), high_watermark })
     }
 }

@@ -38,7 +38,7 @@ impl Partition {
             "{tp}: the high watermark {high_watermark} is above the end {log_end}"
         );
         // After a failed write, the role may not know how much of it the log has taken.
-        if self.log.damaged().is_none() && !self.context.store.is_failed() {
+        if self.log.lost_end_mark().is_none() && !self.context.store.is_failed() {
             assert_eq!(self.log.log_end(), log_end, "{tp}: the log was written past its role");
         }
         let bound = self.log.retention_bound();

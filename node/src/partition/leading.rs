@@ -13,18 +13,18 @@ use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, Leader};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
-pub struct Leading {
+pub struct LeaderState {
     pub core: Leader,
     /// Ordered by `end`. A duplicate batch waits for the end of its first copy.
-    pub waiting_all: VecDeque<Waiting>,
-    pub waiting_leader: VecDeque<Waiting>,
+    pub waiting_all: VecDeque<PendingProduce>,
+    pub waiting_leader: VecDeque<PendingProduce>,
     pub feeds: BTreeMap<BrokerId, Feed>,
     pub(super) transactions: LeaderTransactions,
     pub(super) tier: Option<TierTask>,
 }
 
 /// An appended batch that is not acknowledged yet.
-pub struct Waiting {
+pub struct PendingProduce {
     /// Last offset + 1.
     pub end: Offset,
     pub produced: Produced,
@@ -33,15 +33,15 @@ pub struct Waiting {
     pub observed: ObservedWait,
 }
 
-impl Waiting {
+impl PendingProduce {
     pub fn new(end: Offset, produced: Produced, deadline_ms: u64, completion: Completion) -> Self {
-        Waiting { end, produced, deadline_ms, completion, observed: ObservedWait::default() }
+        PendingProduce { end, produced, deadline_ms, completion, observed: ObservedWait::default() }
     }
 }
 
-impl Leading {
+impl LeaderState {
     pub fn new(core: Leader) -> Self {
-        Leading {
+        LeaderState {
             core,
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
@@ -56,7 +56,7 @@ impl Leading {
         self.feeds.get_mut(&session.broker).filter(|feed| Arc::ptr_eq(&feed.session, session))
     }
 
-    pub fn wait(&mut self, acks: Acks, waiting: Waiting) {
+    pub fn wait(&mut self, acks: Acks, waiting: PendingProduce) {
         let queue = match acks {
             Acks::All => &mut self.waiting_all,
             Acks::Leader | Acks::None => &mut self.waiting_leader,
@@ -85,7 +85,7 @@ impl Leading {
                 let (expired, kept) =
                     std::mem::take(queue).into_iter().partition(|w| w.deadline_ms <= now_ms);
                 *queue = kept;
-                let expired: VecDeque<Waiting> = expired;
+                let expired: VecDeque<PendingProduce> = expired;
                 done.extend(expired.into_iter().map(|w| (w.completion, Err(ServeError::TimedOut))));
             }
         }
@@ -104,7 +104,7 @@ impl Leading {
 }
 
 fn take_front(
-    queue: &mut VecDeque<Waiting>,
+    queue: &mut VecDeque<PendingProduce>,
     acknowledged: impl Fn(Offset) -> bool,
     done: &mut Vec<(Completion, Result<Produced, ServeError>)>,
 ) {
@@ -138,12 +138,12 @@ impl<'a> Leadership<'a> {
         self.partition.log_grew(self.state, end, self.deferred);
     }
 
-    /// Answers the batches and confirms the markers that are below the high watermark.
+    /// Completes the batches and confirms the markers that are below the high watermark.
     pub fn take_acknowledged(&mut self) {
         self.partition.follow_up(self.state, Effects::default(), self.deferred);
     }
 
-    fn leading(&mut self) -> Result<&mut Leading, ServeError> {
+    fn leading(&mut self) -> Result<&mut LeaderState, ServeError> {
         self.partition.leading_mut(self.state)
     }
 }
@@ -166,7 +166,7 @@ impl Partition {
         &self,
         state: &'a State,
         asked: Option<LeaderEpoch>,
-    ) -> Result<&'a Leading, ServeError> {
+    ) -> Result<&'a LeaderState, ServeError> {
         if state.stopped {
             return Err(ServeError::ShuttingDown);
         }
@@ -184,7 +184,7 @@ impl Partition {
             }
             RoleState::Idle => {
                 if state.replica.is_damaged()
-                    && let Some(from) = self.log.damaged()
+                    && let Some(from) = self.log.lost_end_mark()
                 {
                     return Err(ServeError::Damaged(from));
                 }
@@ -201,7 +201,7 @@ impl Partition {
     }
 
     /// Like [`Partition::leading`] in any leader epoch, for an event that changes the leader state.
-    pub(super) fn leading_mut<'a>(&self, state: &'a mut State) -> Result<&'a mut Leading, ServeError> {
+    pub(super) fn leading_mut<'a>(&self, state: &'a mut State) -> Result<&'a mut LeaderState, ServeError> {
         self.leading(state, None)?;
         let RoleState::Leader(leading) = &mut state.role else { unreachable!("the replica leads") };
         Ok(leading)

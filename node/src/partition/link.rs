@@ -23,7 +23,7 @@ impl AppliedLink {
     /// Takes the topic's place in a link from a new image, before the role changes.
     pub fn apply(&mut self, image: &Image, topic: TopicId, log: &PartitionLog) {
         self.state = image.links.state(topic);
-        if self.set_way_back(image.links.pushes(topic)) {
+        if self.set_pushes(image.links.pushes(topic)) {
             log.set_uncopied(self.uncopied);
         }
     }
@@ -43,20 +43,20 @@ impl AppliedLink {
         self.state.is_some_and(LinkState::pulls)
     }
 
-    /// The offset from which the way back may still need the records.
+    /// The offset from which reverse replication may still need the records.
     pub fn uncopied(&self) -> Offset {
         self.uncopied.unwrap_or(NOTHING_UNCOPIED)
     }
 
-    /// Moves the offset that retention and compaction wait for. Does nothing unless the topic has a way back.
+    /// Moves the offset that retention and compaction wait for. Does nothing unless the topic has reverse replication.
     pub fn set_uncopied(&mut self, log: &PartitionLog, first: Offset) {
         if self.move_uncopied(first) {
             log.set_uncopied(self.uncopied);
         }
     }
 
-    /// Returns whether the log's bound has changed. A way back begins by keeping everything.
-    fn set_way_back(&mut self, pushes: bool) -> bool {
+    /// Returns whether the log's bound has changed. Reverse replication begins by keeping everything.
+    fn set_pushes(&mut self, pushes: bool) -> bool {
         let has_changed = pushes != self.uncopied.is_some();
         if has_changed {
             self.uncopied = pushes.then_some(Offset::ZERO);
@@ -154,18 +154,18 @@ mod tests {
     }
 
     #[test]
-    fn a_way_back_keeps_all_records_until_they_are_released() {
+    fn reverse_replication_keeps_all_records_until_they_are_released() {
         let mut link = AppliedLink::default();
         assert!(!link.move_uncopied(Offset(7)));
         assert_eq!(link.uncopied(), NOTHING_UNCOPIED);
 
-        assert!(link.set_way_back(true));
+        assert!(link.set_pushes(true));
         assert_eq!(link.uncopied(), Offset::ZERO);
         assert!(link.move_uncopied(Offset(7)));
-        assert!(!link.set_way_back(true), "a later image keeps the progress");
+        assert!(!link.set_pushes(true), "a later image keeps the progress");
         assert_eq!(link.uncopied(), Offset(7));
 
-        assert!(link.set_way_back(false));
+        assert!(link.set_pushes(false));
         assert_eq!(link.uncopied(), NOTHING_UNCOPIED);
     }
 

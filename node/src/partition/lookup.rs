@@ -62,7 +62,7 @@ impl Partition {
         };
         if isolation == Isolation::Committed && self.log.has_transactions() {
             if self.stable_end_for(isolation, end).await? < end {
-                end = self.log.exact_stable_end(end).map_err(|error| self.read_error(error))?;
+                end = self.log.exact_last_stable_offset(end).map_err(|error| self.read_error(error))?;
             }
             self.still_leads(epoch)?;
         }

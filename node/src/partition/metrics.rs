@@ -42,7 +42,8 @@ impl Partition {
     pub fn metrics(&self) -> PartitionMetrics {
         let offsets = self.offsets();
         // A scrape must not make the log read its transactions from disk. Until they are loaded, it shows no lag.
-        let stable_end = self.log.stable_end_cached(offsets.high_watermark).unwrap_or(offsets.high_watermark);
+        let stable_end =
+            self.log.cached_last_stable_offset(offsets.high_watermark).unwrap_or(offsets.high_watermark);
         let (leader_epoch, leading) = {
             let state = self.state.view();
             match &state.role {

@@ -68,7 +68,7 @@ impl Partition {
             flushed_end: self.log.flushed_end(),
             high_watermark,
             maximal_isr,
-            damaged: self.log.damaged().is_some(),
+            damaged: self.log.lost_end_mark().is_some(),
             damaged_ranges: self.log.damaged_ranges(),
         }
     }
@@ -88,7 +88,7 @@ impl Partition {
         }
         // An epoch that has not begun is a flipped bit, with which this log would win any comparison.
         let lost =
-            self.log.damaged().into_iter().chain(self.log.epoch_start_above(agreed.leader_epoch)).min();
+            self.log.lost_end_mark().into_iter().chain(self.log.epoch_start_above(agreed.leader_epoch)).min();
         let end = lost.unwrap_or_else(|| self.log.log_end());
         let last_epoch = (end > self.log.log_start()).then(|| self.log.epoch_at(end.plus(-1))).flatten();
         // A log that was emptied by deletion still knows the epoch of its last record.

@@ -20,7 +20,7 @@ use strandline_storage::disk::Disk;
 pub struct Orphans(Option<BTreeSet<TopicPartition>>);
 
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum OrphanAction {
     SetAside,
     Delete,
     Wait,
@@ -40,14 +40,14 @@ impl Orphans {
                 return true;
             }
             let Some(log) = store.get(tp) else { return false };
-            match fate(image, tp, log.last_epoch()) {
+            match action_for(image, tp, log.last_epoch()) {
                 // A replica that is added again begins empty: compaction has kept no tombstones for this log.
-                Fate::Wait if !is_mine(tp) => return true,
-                Fate::Delete => {
+                OrphanAction::Wait if !is_mine(tp) => return true,
+                OrphanAction::Delete => {
                     tracing::info!(partition = %tp, "the replica has moved away while this node was down; deleting its log");
                     store.delete_log(tp);
                 }
-                Fate::SetAside | Fate::Wait => {
+                OrphanAction::SetAside | OrphanAction::Wait => {
                     tracing::warn!(partition = %tp, "the metadata does not list this log; moving it to orphaned/");
                     store.quarantine_log(tp);
                 }
@@ -67,19 +67,19 @@ pub fn bytes(disk: &dyn Disk, data_dir: &Path) -> u64 {
 }
 
 /// Decides about a log whose last record is of `last_epoch`.
-fn fate(image: &Image, tp: TopicPartition, last_epoch: Option<LeaderEpoch>) -> Fate {
+fn action_for(image: &Image, tp: TopicPartition, last_epoch: Option<LeaderEpoch>) -> OrphanAction {
     let (Some(partition), Some(topic)) = (image.partition(tp), image.topics.get(&tp.topic)) else {
-        return Fate::SetAside;
+        return OrphanAction::SetAside;
     };
     // An unclean election, or a recovery of the cluster, may have given up records that this log has.
     if last_epoch.is_some_and(|last| !(partition.unclean_epoch..=partition.leader_epoch).contains(&last)) {
-        return Fate::SetAside;
+        return OrphanAction::SetAside;
     }
     let settings =
         TopicSettings::from_configs(&image.agreed_configs(topic), image.counted_replicas(tp, partition));
     match partition.leader.is_some() && partition.isr.len() >= settings.min_insync_replicas {
-        true => Fate::Delete,
-        false => Fate::Wait,
+        true => OrphanAction::Delete,
+        false => OrphanAction::Wait,
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
     fn a_log_is_deleted_only_if_enough_other_replicas_have_its_records() {
         let id = TopicId(uuid::Uuid::nil());
         let mut image = Image::default();
-        assert_eq!(fate(&image, tp(id, 0), None), Fate::SetAside);
+        assert_eq!(action_for(&image, tp(id, 0), None), OrphanAction::SetAside);
         let topic =
             Topic { id, name: "t".into(), partitions: 1, configs: Default::default(), created_at_ms: 0 };
         image.topics.insert_mut(id, Arc::new(topic));
@@ -112,11 +112,11 @@ mod tests {
                 damage_reports: Default::default(),
             };
             image.partitions.insert_mut(tp(id, 0), Arc::new(partition));
-            fate(&image, tp(id, 0), Some(LeaderEpoch(last_epoch)))
+            action_for(&image, tp(id, 0), Some(LeaderEpoch(last_epoch)))
         };
-        assert_eq!([found(&[1, 2], 4), found(&[1, 2, 3], 7)], [Fate::Delete, Fate::Delete]);
-        assert_eq!([found(&[1], 5), found(&[], 5)], [Fate::Wait, Fate::Wait]);
-        assert_eq!(found(&[1, 2, 3], 3), Fate::SetAside, "it is from before an unclean election");
-        assert_eq!(found(&[1, 2, 3], 8), Fate::SetAside, "it is newer than the metadata");
+        assert_eq!([found(&[1, 2], 4), found(&[1, 2, 3], 7)], [OrphanAction::Delete, OrphanAction::Delete]);
+        assert_eq!([found(&[1], 5), found(&[], 5)], [OrphanAction::Wait, OrphanAction::Wait]);
+        assert_eq!(found(&[1, 2, 3], 3), OrphanAction::SetAside, "it is from before an unclean election");
+        assert_eq!(found(&[1, 2, 3], 8), OrphanAction::SetAside, "it is newer than the metadata");
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the tier for a read that the log's own cache cannot serve.
 
-use super::read::{Found, Tier};
+use super::read::{BatchData, Tier};
 use super::{Partition, ReadRequest, RoleState, State};
 use crate::remote::{Miss, RemotePart, RemoteRead};
 use bytes::Bytes;
@@ -35,7 +35,7 @@ impl Partition {
         &self,
         mut request: ReadRequest,
         upto: Offset,
-    ) -> Result<(Found, Tier), ReadError> {
+    ) -> Result<(BatchData, Tier), ReadError> {
         loop {
             let ReadRequest { from, max_bytes, min_one_batch, .. } = request;
             let Some(part) = self.remote_part_with(from) else {
@@ -54,7 +54,7 @@ impl Partition {
                         loading => loading,
                     };
                     let none = ReadBatches { bytes: Bytes::new(), base_offset: from, next_offset: from };
-                    return Ok((Found::Memory((none, Vec::new())), Tier::Missed(miss)));
+                    return Ok((BatchData::Memory((none, Vec::new())), Tier::Missed(miss)));
                 }
             };
             if request.only_records {
@@ -64,7 +64,7 @@ impl Partition {
                 aborted.clear();
             }
             if !read.bytes.is_empty() || read.next_offset == from {
-                return Ok((Found::Memory((read, aborted)), Tier::Remote));
+                return Ok((BatchData::Memory((read, aborted)), Tier::Remote));
             }
             request.from = read.next_offset;
             tokio::task::coop::consume_budget().await;

@@ -1,7 +1,7 @@
 //! The leader's side of replication: requests of followers and the data sent to them.
 
-use super::feed::{ColdRead, Feed, Outstanding};
-use super::leading::Leading;
+use super::feed::{ColdRead, Feed, OutstandingFetch};
+use super::leading::LeaderState;
 use super::{Partition, RoleState, State};
 use crate::partition::replica::{self, ReplicaSession};
 use bytes::Bytes;
@@ -58,12 +58,12 @@ impl Partition {
                     };
                     let (decision, effects) =
                         leading.core.follower_fetch(&request, |asked| self.log.end_of_epoch(asked), now_ms);
-                    self.answer_follower(leading, session, fetch, decision);
+                    self.respond_to_follower(leading, session, fetch, decision);
                     effects
                 }
                 RoleState::Follower(_) | RoleState::Idle => {
                     if !fetch.ack_only && !fetch.stop {
-                        session.answer(refusal(fetch, Outcome::NotLeader));
+                        session.respond(refusal(fetch, Outcome::NotLeader));
                     }
                     Effects::default()
                 }
@@ -72,9 +72,9 @@ impl Partition {
         });
     }
 
-    fn answer_follower(
+    fn respond_to_follower(
         &self,
-        leading: &mut Leading,
+        leading: &mut LeaderState,
         session: &Arc<ReplicaSession>,
         fetch: &ReplicaFetchPartition,
         decision: FetchDecision,
@@ -83,23 +83,26 @@ impl Partition {
         match decision {
             FetchDecision::Send { from } => {
                 let Some(feed) = Feed::on(&mut leading.feeds, session) else { return };
-                feed.requested(Outstanding { number: fetch.number, from }, leading.core.high_watermark());
+                feed.requested(
+                    OutstandingFetch { number: fetch.number, from },
+                    leading.core.high_watermark(),
+                );
                 if leading.core.log_end() > from {
                     session.mark_ready(self.tp);
                 }
             }
-            FetchDecision::Diverging { epoch, end } => session.answer(ReplicaDataPartition {
+            FetchDecision::Diverging { epoch, end } => session.respond(ReplicaDataPartition {
                 diverging_epoch: epoch.map_or(-1, |epoch| epoch.0),
                 diverging_end: end.0,
                 ..refused(Outcome::Diverging)
             }),
             FetchDecision::BelowLogStart { log_start } => {
-                session.answer(ReplicaDataPartition {
+                session.respond(ReplicaDataPartition {
                     log_start_offset: log_start.0,
                     ..refused(Outcome::BelowLogStart)
                 });
             }
-            FetchDecision::Refused(why) => session.answer(refused(match why {
+            FetchDecision::Refused(why) => session.respond(refused(match why {
                 Refusal::FencedEpoch { .. } => Outcome::RefusedEpoch,
                 Refusal::NotLeader { .. } | Refusal::NotReplica(_) | Refusal::NoFetch => Outcome::NotLeader,
                 Refusal::StaleBroker => Outcome::StaleBroker,
@@ -178,7 +181,7 @@ impl Partition {
         state: &mut State,
         session: &Arc<ReplicaSession>,
         epoch: LeaderEpoch,
-        outstanding: Outstanding,
+        outstanding: OutstandingFetch,
         read: &Result<Vec<Bytes>, ReadError>,
     ) -> Option<ReplicaDataPartition> {
         if matches!(read, Err(ReadError::DamagedRange { .. })) {
@@ -239,7 +242,7 @@ impl Partition {
     }
 
     /// Reads data for a follower's request from disk, in the background.
-    fn read_cold(&self, session: &Arc<ReplicaSession>, outstanding: Outstanding, end: Offset) {
+    fn read_cold(&self, session: &Arc<ReplicaSession>, outstanding: OutstandingFetch, end: Offset) {
         let Some(partition) = self.this.upgrade() else { return };
         let is_new = partition.with_feed(session, |feed| feed.begin_cold(outstanding));
         if is_new != Some(true) {
@@ -261,7 +264,7 @@ impl Partition {
     }
 
     /// Whether the follower still waits on this stream for the response to `request`.
-    fn is_outstanding(&self, session: &Arc<ReplicaSession>, request: Outstanding) -> bool {
+    fn is_outstanding(&self, session: &Arc<ReplicaSession>, request: OutstandingFetch) -> bool {
         let state = self.state.view();
         let RoleState::Leader(leading) = &state.role else { return false };
         let Some(feed) = leading.feeds.get(&session.broker) else { return false };

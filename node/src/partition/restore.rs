@@ -1,7 +1,7 @@
-//! Restoring a backup: the leader appends its batches at their own offsets, and answers when they are durable
-//! on every in-sync replica, as for a produce request with `acks=all`.
+//! Restoring a backup: the leader appends its batches at their own offsets, and responds when they are durable on every
+//! in-sync replica, as for a produce request with `acks=all`.
 
-use super::produce::{Appended, refused};
+use super::produce::{AppendedBatch, refused};
 use super::{Acks, Completion, DeferredActions, Partition, Produced, State};
 use crate::error::ServeError;
 use strandline_record::LeaderEpoch;
@@ -20,7 +20,9 @@ impl Partition {
         // Checked before locking, so that large batches delay neither followers nor consumers.
         let checked = self.log.check_backup(backup).map(|checked| checked.resuming(resumes));
         self.event(|state, deferred| match self.append_backup(state, checked, leader_epoch, deferred) {
-            Ok(appended) => state.answer_when_durable(appended, Acks::All, deadline_ms, completion, deferred),
+            Ok(appended) => {
+                state.respond_when_durable(appended, Acks::All, deadline_ms, completion, deferred)
+            }
             Err(error) => deferred.done.push((completion, Err(error))),
         });
     }
@@ -31,7 +33,7 @@ impl Partition {
         checked: Result<CheckedBackup, AppendError>,
         leader_epoch: Option<LeaderEpoch>,
         deferred: &mut DeferredActions,
-    ) -> Result<Appended, ServeError> {
+    ) -> Result<AppendedBatch, ServeError> {
         self.check_open(state, leader_epoch)?;
         let leading = self.leading(state, leader_epoch)?;
         leading.core.check_produce(Acks::All).map_err(refused)?;
@@ -54,6 +56,6 @@ impl Partition {
             duplicate: !appended.written,
             repeats: Vec::new(),
         };
-        Ok(Appended { response, end })
+        Ok(AppendedBatch { response, end })
     }
 }

@@ -14,7 +14,7 @@
 //! timer. High watermarks are saved only if a partition was ticked since the last save.
 
 use super::broker::Broker;
-use super::repair::RepairTurns;
+use super::repair::RepairPermits;
 use super::tier::TierLimits;
 use super::{DeferredActions, Partition, RoleState, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,9 +39,9 @@ pub struct Schedule {
     was_stalled: AtomicBool,
     /// Whether a high watermark may have moved since the last save.
     is_unsaved: AtomicBool,
-    /// The turns of tiered partitions at the bucket.
+    /// The limits that tiered partitions share for their requests to the bucket.
     pub(super) tiers: TierLimits,
-    pub(super) repairs: RepairTurns,
+    pub(super) repairs: RepairPermits,
 }
 
 impl Schedule {
@@ -119,13 +119,13 @@ impl Partition {
     }
 
     fn tick(&self, now_ms: u64) {
-        if self.log.damaged().is_some() {
+        if self.log.lost_end_mark().is_some() {
             self.check_for_damage();
         }
         self.retry_role_if_due(now_ms);
         let next_ms = self.event(|state, deferred| {
             deferred.skips_tick = true;
-            self.tend_ranges(state);
+            self.repair_new_ranges(state);
             self.end_due_transactions(state, now_ms, deferred);
             // Logs whose appends are durable at once send no flush notification.
             self.note_flushed(state, deferred);

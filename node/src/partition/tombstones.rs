@@ -29,9 +29,9 @@ const DEADLINE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One replica's response.
+/// A replica's report of how far it has removed tombstones.
 #[derive(Clone, Copy, Debug)]
-pub struct Purges {
+pub struct PurgeStatus {
     /// The leader epoch that the replica has applied.
     pub leader_epoch: LeaderEpoch,
     /// It has removed no tombstone from this offset on, and removes none by the permission of an earlier leader.
@@ -41,7 +41,7 @@ pub struct Purges {
     pub epoch_end: Option<Offset>,
 }
 
-/// The result of the questions.
+/// The result of comparing the responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Comparison {
     /// The leader has the records of this log below this offset.
@@ -54,7 +54,7 @@ impl Comparison {
     const NOTHING_IN_COMMON: Self = Comparison { common_end: Offset::ZERO, may_continue: false };
 
     /// Judges the responses about a log that is good below `lost`. `followers` has `None` for each unknown one.
-    fn of(lost: Offset, leader: Option<Purges>, followers: &[Option<Purges>]) -> Self {
+    fn of(lost: Offset, leader: Option<PurgeStatus>, followers: &[Option<PurgeStatus>]) -> Self {
         let Some(leader) = leader else { return Self::NOTHING_IN_COMMON };
         let Some(epoch_end) = leader.epoch_end else { return Self::NOTHING_IN_COMMON };
         let common_end = epoch_end.min(lost);
@@ -69,14 +69,14 @@ impl Comparison {
 }
 
 impl Partition {
-    /// Answers a replica whose log ends in `last_epoch`. Locks the state.
-    pub fn purges(&self, last_epoch: LeaderEpoch) -> Purges {
+    /// Responds to a replica whose log ends in `last_epoch`. Locks the state.
+    pub fn purges(&self, last_epoch: LeaderEpoch) -> PurgeStatus {
         let state = self.state.view();
         let epoch_end = match (&state.role, self.log.end_of_epoch(last_epoch)) {
             (RoleState::Leader(_), Some((epoch, end))) if epoch == last_epoch => Some(end),
             _ => None,
         };
-        Purges {
+        PurgeStatus {
             leader_epoch: state.leader_epoch,
             limit: self.log.purge_limit(),
             log_end: self.log.log_end(),
@@ -110,7 +110,7 @@ pub(super) async fn compare(partition: &Partition, lost: Offset) -> Option<Compa
             }
         }
         let responses = join_all(requests).await;
-        let purges: Vec<Option<Purges>> = responses.iter().map(Response::purges).collect();
+        let purges: Vec<Option<PurgeStatus>> = responses.iter().map(Response::purges).collect();
         let comparison = Comparison::of(lost, purges[0], &purges[1..]);
         let is_final = !responses.iter().any(|response| matches!(response, Response::NotYet));
         if comparison.may_continue || is_final || began.elapsed() >= PATIENCE {
@@ -121,7 +121,7 @@ pub(super) async fn compare(partition: &Partition, lost: Offset) -> Option<Compa
 }
 
 enum Response {
-    Known(Purges),
+    Known(PurgeStatus),
     /// The replica runs, but has not responded, or has applied another leader epoch.
     NotYet,
     /// The replica is down, or runs a release that does not tell.
@@ -129,7 +129,7 @@ enum Response {
 }
 
 impl Response {
-    fn purges(&self) -> Option<Purges> {
+    fn purges(&self) -> Option<PurgeStatus> {
         match self {
             Response::Known(purges) => Some(*purges),
             Response::NotYet | Response::Unknown => None,
@@ -156,7 +156,7 @@ async fn ask(partition: &Partition, image: &Image, id: BrokerId, last_epoch: Lea
     let leader_epoch = LeaderEpoch(end.leader_epoch);
     let is_current = image.partition(partition.tp).is_some_and(|agreed| agreed.leader_epoch == leader_epoch);
     match end.purge_limit {
-        Some(limit) if is_current => Response::Known(Purges {
+        Some(limit) if is_current => Response::Known(PurgeStatus {
             leader_epoch,
             limit: Offset(limit),
             log_end: Offset(end.log_end),
@@ -172,8 +172,8 @@ async fn ask(partition: &Partition, image: &Image, id: BrokerId, last_epoch: Lea
 mod tests {
     use super::*;
 
-    fn purges(limit: i64, log_end: i64, epoch_end: Option<i64>) -> Option<Purges> {
-        Some(Purges {
+    fn purges(limit: i64, log_end: i64, epoch_end: Option<i64>) -> Option<PurgeStatus> {
+        Some(PurgeStatus {
             leader_epoch: LeaderEpoch(3),
             limit: Offset(limit),
             log_end: Offset(log_end),
@@ -181,7 +181,7 @@ mod tests {
         })
     }
 
-    fn continues(leader: Option<Purges>, follower: Option<Purges>) -> bool {
+    fn continues(leader: Option<PurgeStatus>, follower: Option<PurgeStatus>) -> bool {
         Comparison::of(Offset(100), leader, &[follower]).may_continue
     }
 

@@ -2,8 +2,8 @@
 
 use super::candidate::{self, version_number};
 use super::error::{Code, RegistryError, excerpt};
-use super::rights::named;
-use super::settings::{self, InForce};
+use super::permissions::named;
+use super::settings::{self, EffectiveSettings};
 use super::{Call, rehearse, unexpected};
 use std::sync::Arc;
 use strandline_metadata::registry::{
@@ -39,7 +39,7 @@ impl ScopeView {
     pub(super) fn of(registry: &Registry, name: Subject) -> Self {
         ScopeView {
             own: registry.scope(&name).cloned().unwrap_or_default(),
-            settings_in_force: InForce::of(registry, &name).0,
+            settings_in_force: EffectiveSettings::of(registry, &name).0,
             mode_in_force: registry.mode(&name),
             name,
         }

@@ -7,7 +7,7 @@
 
 use super::contract::Contract;
 use super::error::{Code, RegistryError, excerpt, invalid_schema};
-use super::settings::InForce;
+use super::settings::EffectiveSettings;
 use super::stored::{self, MAX_REFERENCES, MAX_SCHEMA_BYTES};
 use super::{Call, Job};
 use aws_lc_rs::digest;
@@ -135,7 +135,7 @@ pub(super) struct Candidate<'a> {
     job: &'a Job,
     registry: &'a Registry,
     subject: &'a Subject,
-    pub settings: InForce,
+    pub settings: EffectiveSettings,
     kind: SchemaType,
     /// The text as it was sent.
     text: &'a str,
@@ -170,7 +170,7 @@ impl<'a> Candidate<'a> {
             }
             (true, _) => return Err(invalid_schema("the text is empty")),
         };
-        let settings = InForce::of(registry, subject);
+        let settings = EffectiveSettings::of(registry, subject);
         let normalize = content.normalize || settings.normalizes();
         let kind = schema.as_ref().map_or(kind, Schema::kind);
         let text = &content.text;

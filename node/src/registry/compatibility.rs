@@ -2,7 +2,7 @@
 
 use super::contract::Contract;
 use super::error::{Code, RegistryError};
-use super::settings::{InForce, key};
+use super::settings::{EffectiveSettings, key};
 use super::{Job, stored};
 use strandline_metadata::registry::Subject;
 use strandline_schema::Schema;
@@ -45,7 +45,7 @@ impl Level {
 pub(super) fn problems(
     job: &Job,
     subject: &Subject,
-    settings: &InForce,
+    settings: &EffectiveSettings,
     (new, contract): (&Schema, &Contract),
     versions: impl Iterator<Item = u32>,
 ) -> Result<Vec<String>, RegistryError> {

@@ -45,7 +45,7 @@ pub enum RegistryError {
     /// The request had no effect and may be repeated.
     #[error("too many schemas wait to be parsed at this node; try again")]
     Busy,
-    /// A right is missing, or the cluster failed.
+    /// A permission is missing, or the cluster failed.
     #[error("{0}")]
     Serve(ServeError),
 }

@@ -3,8 +3,8 @@
 use super::alter::ScopeView;
 use super::candidate::version_number;
 use super::error::RegistryError;
+use super::permissions::named;
 use super::read::{Entry, parse_guid, unknown_guid};
-use super::rights::named;
 use super::{Call, settings, stored};
 use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ pub struct ListRequest {
     pub rows: Rows,
     pub subject: String,
     pub selection: Selection,
-    pub deleted: Deleted,
+    pub deleted: DeletedFilter,
     /// Only the last selected version of each subject.
     pub latest_only: bool,
     /// Rows to leave out.
@@ -70,7 +70,7 @@ pub enum Selection {
 
 /// Whether a list has versions that are marked as deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deleted {
+pub enum DeletedFilter {
     Without,
     With,
     Only,
@@ -189,8 +189,8 @@ impl Call<'_> {
                 let subject = named(settings::resolve(registry, &request.subject))?;
                 self.may_read(registry, &subject, None)?;
                 let exists = |state: &&Arc<SubjectState>| match request.deleted {
-                    Deleted::Without => state.living().next().is_some(),
-                    Deleted::With | Deleted::Only => !state.versions.is_empty(),
+                    DeletedFilter::Without => state.living().next().is_some(),
+                    DeletedFilter::With | DeletedFilter::Only => !state.versions.is_empty(),
                 };
                 let state = registry.subjects().get(&subject).filter(exists);
                 let numbers = all_of(state.ok_or_else(|| Refusal::UnknownSubject(subject.clone()))?);
@@ -222,10 +222,11 @@ fn shown(registry: &Registry, request: &ListRequest, subject: &Subject, mut numb
     let selected = numbers.len();
     let is_deleted = |number: &u32| registry.version(subject, *number).is_some_and(|version| version.deleted);
     numbers.retain(|number| {
-        request.deleted == Deleted::With || is_deleted(number) == (request.deleted == Deleted::Only)
+        request.deleted == DeletedFilter::With
+            || is_deleted(number) == (request.deleted == DeletedFilter::Only)
     });
     match request.rows {
-        Rows::Subjects if request.deleted == Deleted::Only && numbers.len() < selected => Vec::new(),
+        Rows::Subjects if request.deleted == DeletedFilter::Only && numbers.len() < selected => Vec::new(),
         Rows::Subjects => numbers.first().map(|_| 0).into_iter().collect(),
         _ if request.latest_only => numbers.pop().into_iter().collect(),
         _ => numbers,

@@ -17,7 +17,7 @@ struct Usage {
 }
 
 /// The bytes of one request. They count until this is dropped.
-pub(super) struct Admitted<'a> {
+pub(super) struct PendingRequest<'a> {
     pending: &'a PendingBytes,
     client: Owner,
     bytes: usize,
@@ -29,7 +29,7 @@ impl PendingBytes {
     }
 
     /// Counts the `bytes` (> 0) of a request, or returns `None` if the client has its share.
-    pub fn admit(&self, client: &Owner, bytes: usize) -> Option<Admitted<'_>> {
+    pub fn admit(&self, client: &Owner, bytes: usize) -> Option<PendingRequest<'_>> {
         let mut usage = self.0.lock();
         let held = usage.by_client.get(client).copied().unwrap_or(0);
         if held + bytes > usage.free {
@@ -37,7 +37,7 @@ impl PendingBytes {
         }
         usage.free -= bytes;
         usage.by_client.insert(client.clone(), held + bytes);
-        Some(Admitted { pending: self, client: client.clone(), bytes })
+        Some(PendingRequest { pending: self, client: client.clone(), bytes })
     }
 
     /// Returns the client that holds most.
@@ -48,7 +48,7 @@ impl PendingBytes {
     }
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         let mut usage = self.pending.0.lock();
         usage.free += self.bytes;

@@ -1,8 +1,8 @@
 //! Reads of one schema.
 //!
-//! An id or guid that this node knows is answered from its image, without asking anybody: it means one schema until
-//! that is deleted permanently. The same applies to a version with its number if deleted ones count, which is
-//! how clients fetch references; there the node asks first, and answers without a majority too.
+//! An id or guid that this node knows is served from its image, without a request to other nodes: it means one schema
+//! until that is deleted permanently. The same applies to a version with its number if deleted ones count, which is how
+//! clients fetch references; there the node asks first, and responds without a majority too.
 //!
 //! The node waits 1 s for that majority. A known id with a subject that does not have it is treated alike if there is
 //! one context; otherwise another context may have both. So consumers keep decoding while the metadata has no majority,
@@ -13,7 +13,7 @@
 
 use super::candidate::{self, Candidate, Content, version_number};
 use super::error::{Code, RegistryError, excerpt};
-use super::rights::named;
+use super::permissions::named;
 use super::{Call, settings, stored};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Entry {
 
 /// The response to a [`ReadRequest`].
 #[derive(Debug)]
-pub struct Found {
+pub struct SchemaLookup {
     pub entry: Entry,
     /// All that the schema needs, by the names of the references, dependencies first.
     pub references: Vec<(String, Entry)>,
@@ -87,11 +87,11 @@ pub struct Found {
 }
 
 /// A subject and the number of one of its versions.
-pub(super) type Place = (Subject, u32);
+pub(super) type SubjectVersion = (Subject, u32);
 
 impl Call<'_> {
     /// Finds one schema.
-    pub async fn read(&self, request: ReadRequest) -> Result<Found, RegistryError> {
+    pub async fn read(&self, request: ReadRequest) -> Result<SchemaLookup, RegistryError> {
         let ReadRequest { subject, by, deleted, format, with_references } = request;
         let (image, (subject, number)) = match by {
             Selector::Id(id) => self.read_id(id, &subject).await?,
@@ -112,7 +112,7 @@ impl Call<'_> {
             }
         }
         let max_id = registry.contexts().get(&entry.subject.context).map_or(0, |context| context.max_id);
-        Ok(Found { entry, references, max_id })
+        Ok(SchemaLookup { entry, references, max_id })
     }
 
     /// Adds the text in `format` to an entry.
@@ -133,7 +133,7 @@ impl Call<'_> {
         Ok(Entry { text: Some(text), ..entry })
     }
 
-    /// Returns the current image, or this node's if no majority answers soon.
+    /// Returns the current image, or this node's if no majority responds soon.
     async fn current_if_possible(&self) -> Arc<Image> {
         timeout(PATIENCE, self.current())
             .await
@@ -142,32 +142,32 @@ impl Call<'_> {
             .unwrap_or_else(|| self.registry.metadata.image())
     }
 
-    async fn read_id(&self, id: u32, hint: &str) -> Result<(Arc<Image>, Place), RegistryError> {
+    async fn read_id(&self, id: u32, hint: &str) -> Result<(Arc<Image>, SubjectVersion), RegistryError> {
         let image = self.registry.metadata.image();
         let subject = settings::resolve(&image.registry, hint);
-        if let Some(place) = self.holder_in(&image.registry, &subject, id) {
-            return Ok((image, place));
+        if let Some(subject_version) = self.holder_in(&image.registry, &subject, id) {
+            return Ok((image, subject_version));
         }
         // The subject does not have the id, as far as this node knows. With a single context that does not matter.
         let has_one_context =
             |registry: &Registry| registry.contexts().values().filter(|c| c.listed).count() == 1;
         let image =
-            match self.place_of_id(&image.registry, id, hint).is_ok() && has_one_context(&image.registry) {
+            match self.locate_id(&image.registry, id, hint).is_ok() && has_one_context(&image.registry) {
                 true => self.current_if_possible().await,
                 false => self.current().await?,
             };
-        let place = self.place_of_id(&image.registry, id, hint)?;
-        Ok((image, place))
+        let subject_version = self.locate_id(&image.registry, id, hint)?;
+        Ok((image, subject_version))
     }
 
     /// Finds a version with this id: in the subject that `hint` names, in subjects of that name in other contexts, or
     /// else anywhere in the subject's context.
-    pub(super) fn place_of_id(
+    pub(super) fn locate_id(
         &self,
         registry: &Registry,
         id: u32,
         hint: &str,
-    ) -> Result<Place, RegistryError> {
+    ) -> Result<SubjectVersion, RegistryError> {
         let subject = settings::resolve(registry, hint);
         let in_subject =
             namesakes(registry, &subject).find_map(|subject| self.holder_in(registry, &subject, id));
@@ -177,7 +177,7 @@ impl Call<'_> {
     }
 
     /// A readable version with this id in a subject, or in a whole context.
-    fn holder_in(&self, registry: &Registry, scope: &Subject, id: u32) -> Option<Place> {
+    fn holder_in(&self, registry: &Registry, scope: &Subject, id: u32) -> Option<SubjectVersion> {
         if scope.is_context() {
             return self.holder(registry, &SchemaKey::new(scope.context.clone(), id));
         }
@@ -187,7 +187,7 @@ impl Call<'_> {
     }
 
     /// A readable version that has a schema, if possible a living one.
-    fn holder(&self, registry: &Registry, key: &SchemaKey) -> Option<Place> {
+    fn holder(&self, registry: &Registry, key: &SchemaKey) -> Option<SubjectVersion> {
         let readable = |deleted: bool| {
             let mut all = registry.holders(key).filter(|(.., version)| version.deleted == deleted);
             all.find(|(subject, number, _)| self.sees_version(registry, subject, *number))
@@ -195,12 +195,12 @@ impl Call<'_> {
         readable(false).or_else(|| readable(true)).map(|(subject, number, _)| (subject, number))
     }
 
-    async fn read_guid(&self, guid: &str) -> Result<(Arc<Image>, Place), RegistryError> {
+    async fn read_guid(&self, guid: &str) -> Result<(Arc<Image>, SubjectVersion), RegistryError> {
         let parsed = parse_guid(guid)?;
         let find = |image: Arc<Image>| {
-            let place =
+            let subject_version =
                 image.registry.schemas_of_guid(parsed).find_map(|key| self.holder(&image.registry, key));
-            place.map(|place| (image, place))
+            subject_version.map(|subject_version| (image, subject_version))
         };
         match find(self.registry.metadata.image()) {
             Some(found) => Ok(found),
@@ -213,7 +213,7 @@ impl Call<'_> {
         name: &str,
         number: Option<u32>,
         deleted: bool,
-    ) -> Result<(Arc<Image>, Place), RegistryError> {
+    ) -> Result<(Arc<Image>, SubjectVersion), RegistryError> {
         let is_known = |image: &Image| {
             let subject = settings::resolve(&image.registry, name);
             deleted && number.is_some_and(|number| image.registry.version(&subject, number).is_some())
@@ -222,31 +222,32 @@ impl Call<'_> {
             true => self.current_if_possible().await,
             false => self.current().await?,
         };
-        let place = self.place_of_version(&image.registry, name, number, deleted)?;
-        Ok((image, place))
+        let subject_version = self.locate_version(&image.registry, name, number, deleted)?;
+        Ok((image, subject_version))
     }
 
     /// Finds a version (`None`: the latest living one) in a subject, or else in those of its name in other contexts.
-    pub(super) fn place_of_version(
+    pub(super) fn locate_version(
         &self,
         registry: &Registry,
         name: &str,
         number: Option<u32>,
         deleted: bool,
-    ) -> Result<Place, RegistryError> {
+    ) -> Result<SubjectVersion, RegistryError> {
         let subject = named(settings::resolve(registry, name))?;
         let in_subject = |subject: Subject| {
             let found = number.or_else(|| candidate::latest(registry, &subject))?;
             registry.version(&subject, found).filter(|version| deleted || !version.deleted)?;
             Some((subject, found))
         };
-        if let Some(place) = in_subject(subject.clone()) {
+        if let Some(subject_version) = in_subject(subject.clone()) {
             self.may_read(registry, &subject, number)?;
-            return Ok(place);
+            return Ok(subject_version);
         }
         let is_readable = |other: &Subject| self.sees(AclOperation::Describe, other);
-        if let Some(place) = namesakes(registry, &subject).filter(is_readable).find_map(in_subject) {
-            return Ok(place);
+        if let Some(subject_version) = namesakes(registry, &subject).filter(is_readable).find_map(in_subject)
+        {
+            return Ok(subject_version);
         }
         self.may_read(registry, &subject, None)?;
         Err(match number {
@@ -263,7 +264,7 @@ impl Call<'_> {
         name: &str,
         content: Content,
         deleted: bool,
-    ) -> Result<(Arc<Image>, Place), RegistryError> {
+    ) -> Result<(Arc<Image>, SubjectVersion), RegistryError> {
         let _admitted = self.admit(content.checked_size()?)?;
         let content = Arc::new(content);
         let image = self.current().await?;
@@ -306,7 +307,7 @@ impl Call<'_> {
         name: &str,
         wanted: BTreeMap<String, String>,
         deleted: bool,
-    ) -> Result<(Arc<Image>, Place), RegistryError> {
+    ) -> Result<(Arc<Image>, SubjectVersion), RegistryError> {
         let _admitted = self.admit(wanted.iter().map(|(key, value)| key.len() + value.len()).sum())?;
         let image = self.current().await?;
         let subject = named(settings::resolve(&image.registry, name))?;
@@ -323,8 +324,8 @@ impl Call<'_> {
             }
             Err(not_found(registry, subject, deleted))
         };
-        let place = self.work(&image, search).await?;
-        Ok((image, place))
+        let subject_version = self.work(&image, search).await?;
+        Ok((image, subject_version))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Registration of a schema, and the check that changes nothing.
 //!
 //! ```text
-//!   current image ─▶ parse ─▶ in the subject? ─▶ rehearse ─▶ compare ─▶ propose ─▶ answer
+//!   current image ─▶ parse ─▶ in the subject? ─▶ rehearse ─▶ compare ─▶ propose ─▶ respond
 //!        ▲                                                                 │
 //!        └──────────────────────────── Outdated ───────────────────────────┘
 //! ```
@@ -20,8 +20,8 @@
 
 use super::candidate::{self, Candidate, Content, version_number};
 use super::error::{Code, RegistryError, excerpt, invalid_schema};
+use super::permissions::named;
 use super::read::Entry;
-use super::rights::named;
 use super::{Call, Job, compatibility, rehearse, settings, stored, unexpected};
 use std::sync::Arc;
 use strandline_metadata::registry::{
@@ -47,7 +47,7 @@ pub struct Registration {
 
 /// The response to a check.
 #[derive(Debug)]
-pub struct Verdict {
+pub struct CompatibilityReport {
     /// Empty if the schema is compatible.
     pub problems: Vec<String>,
     pub level: &'static str,
@@ -108,7 +108,12 @@ impl Call<'_> {
     }
 
     /// Compares a schema with a version of a subject (-1: the latest), or with those that count for a registration (0).
-    pub async fn check(&self, name: &str, content: Content, version: i32) -> Result<Verdict, RegistryError> {
+    pub async fn check(
+        &self,
+        name: &str,
+        content: Content,
+        version: i32,
+    ) -> Result<CompatibilityReport, RegistryError> {
         let _admitted = self.admit(content.checked_size()?)?;
         let image = self.current().await?;
         let registry = &image.registry;
@@ -130,7 +135,7 @@ impl Call<'_> {
             let new = (candidate.schema()?, &candidate.merged()?);
             let problems =
                 compatibility::problems(job, &subject, &candidate.settings, new, numbers.into_iter())?;
-            Ok(Verdict { problems, level: candidate.settings.level().name })
+            Ok(CompatibilityReport { problems, level: candidate.settings.level().name })
         };
         self.work(&image, judge).await
     }
@@ -142,7 +147,7 @@ fn plan(
     subject: &Subject,
     request: &Registration,
     references: Vec<SchemaReference>,
-    (now_ms, max_bytes): (i64, u64),
+    (wall_ms, max_bytes): (i64, u64),
 ) -> Result<Plan, RegistryError> {
     let registry = &job.image.registry;
     let living = candidate::versions(registry, subject, false);
@@ -155,7 +160,7 @@ fn plan(
     let candidate = Candidate::parse(job, subject, &request.content, references)?;
     let propose = |schema: StoredSchema| -> Result<Plan, RegistryError> {
         let schema = Arc::new(schema);
-        let new = NewVersion { schema: schema.clone(), id: request.id, version, now_ms };
+        let new = NewVersion { schema: schema.clone(), id: request.id, version, now_ms: wall_ms };
         let command =
             Command::RegisterSchema { subject: subject.clone(), new, seen: job.image.index, max_bytes };
         rehearse(&job.image, &command)?;

@@ -26,12 +26,12 @@ pub mod key {
 /// Longest value of a setting, in bytes.
 const MAX_VALUE_BYTES: usize = 64 << 10;
 
-/// The settings in force for a subject or context. Each comes from the narrowest scope that has it, but an alias is
-/// not inherited.
+/// The effective settings of a subject or context. Each comes from the narrowest scope that has it, but an alias is not
+/// inherited.
 #[derive(Debug)]
-pub struct InForce(pub Settings);
+pub struct EffectiveSettings(pub Settings);
 
-impl InForce {
+impl EffectiveSettings {
     pub fn of(registry: &Registry, scope: &Subject) -> Self {
         let mut settings = registry.scope(scope).map(|own| own.settings.clone()).unwrap_or_default();
         let all = registry.scopes_in_force(scope).flat_map(|scope| &scope.settings);
@@ -39,7 +39,7 @@ impl InForce {
             settings.entry(name.clone()).or_insert_with(|| value.clone());
         }
         settings.entry(key::LEVEL.into()).or_insert_with(|| Level::DEFAULT.name.into());
-        InForce(settings)
+        EffectiveSettings(settings)
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {

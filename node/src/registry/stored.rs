@@ -92,7 +92,7 @@ pub fn at<'a>(
 }
 
 /// A version that a schema needs.
-pub struct Needed {
+pub struct Dependency {
     pub import: Import,
     pub subject: Subject,
     pub number: u32,
@@ -104,20 +104,20 @@ pub fn needed(
     registry: &Registry,
     context: &Arc<str>,
     references: &[SchemaReference],
-) -> Result<Vec<Needed>, RegistryError> {
-    let mut walk = Walk { registry, names: BTreeSet::new(), bytes: 0, found: Vec::new() };
+) -> Result<Vec<Dependency>, RegistryError> {
+    let mut walk = DependencyWalk { registry, names: BTreeSet::new(), bytes: 0, found: Vec::new() };
     walk.visit(context, references, 1)?;
     Ok(walk.found)
 }
 
-struct Walk<'a> {
+struct DependencyWalk<'a> {
     registry: &'a Registry,
     names: BTreeSet<Arc<str>>,
     bytes: usize,
-    found: Vec<Needed>,
+    found: Vec<Dependency>,
 }
 
-impl Walk<'_> {
+impl DependencyWalk<'_> {
     fn visit(
         &mut self,
         context: &Arc<str>,
@@ -144,7 +144,7 @@ impl Walk<'_> {
                 )));
             }
             self.visit(&subject.context, &schema.references, depth + 1)?;
-            self.found.push(Needed {
+            self.found.push(Dependency {
                 import: Import { name: reference.name.to_string(), text },
                 subject,
                 number,

@@ -61,9 +61,9 @@ pub async fn until_loaded<T>(mut read: impl FnMut() -> Result<T, Miss>) -> Resul
     }
 }
 
-/// The urgency of a value.
+/// The priority of a load.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Priority {
     /// A reader waits for it.
     Now,
     /// A reader will probably want it. It is loaded only if space is free at once.
@@ -123,7 +123,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
     pub fn get(
         self: &Arc<Self>,
         key: Key,
-        need: Need,
+        priority: Priority,
         bytes: u64,
         loader: impl FnOnce() -> Loader<V>,
     ) -> Result<V, Miss> {
@@ -132,11 +132,11 @@ impl<V: Clone + Send + 'static> Cache<V> {
         }
         let mut state = self.state.lock();
         let now = Instant::now();
-        if let Some(known) = state.touch(key, need) {
+        if let Some(known) = state.touch(key, priority) {
             return known;
         }
-        let ahead_bytes = if need == Need::Ahead { bytes } else { 0 };
-        let may_load = need == Need::Now
+        let ahead_bytes = if priority == Priority::Ahead { bytes } else { 0 };
+        let may_load = priority == Priority::Now
             || state.ahead_bytes + bytes <= state.capacity / 2 && self.turn.has_free_permit();
         if !may_load || !state.make_room(ahead_bytes, 1) {
             return Err(Miss::Failed("too many reads wait for it; try again".to_owned()));
@@ -162,7 +162,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
             tokio::select! {
                 biased;
                 () = own.ended() => {}
-                () = cache.load(key, &own, need, bytes, loader) => {}
+                () = cache.load(key, &own, priority, bytes, loader) => {}
             }
         });
         Err(Miss::Loading(load))
@@ -170,7 +170,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
 
     /// Like [`Cache::get`] for a reader that can do without the value.
     pub fn get_loaded(&self, key: Key) -> Option<V> {
-        self.state.lock().touch(key, Need::Now)?.ok()
+        self.state.lock().touch(key, Priority::Now)?.ok()
     }
 
     /// Lets other loads displace a value.
@@ -201,8 +201,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
     }
 
     /// Runs one load. The entry of `key` belongs to it until `own` has ended, as seen under the lock.
-    async fn load(&self, key: Key, own: &Load, need: Need, expected: u64, loader: Loader<V>) {
-        if need == Need::Now {
+    async fn load(&self, key: Key, own: &Load, priority: Priority, expected: u64, loader: Loader<V>) {
+        if priority == Priority::Now {
             self.reserve(key, own, expected).await;
         }
         let loaded = loader.await;
@@ -263,7 +263,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
 
 impl<V: Clone> State<V> {
     /// Notes a use of an entry. `None` if it must be loaded.
-    fn touch(&mut self, key: Key, need: Need) -> Option<Result<V, Miss>> {
+    fn touch(&mut self, key: Key, priority: Priority) -> Option<Result<V, Miss>> {
         let entry = self.entries.get(&key)?;
         let now = Instant::now();
         if matches!(entry.value, Err(Miss::Failed(_))) && entry.loaded_at + RETRY <= now {
@@ -274,7 +274,7 @@ impl<V: Clone> State<V> {
         let rank = self.rank_last(key);
         let entry = self.entries.get_mut(&key)?;
         (entry.rank, entry.used_at) = (rank, now);
-        if need == Need::Now {
+        if priority == Priority::Now {
             self.ahead_bytes -= std::mem::take(&mut entry.ahead_bytes);
             entry.held_until = (now + LINGER).min(entry.loaded_at + LOAD_WAIT);
         }

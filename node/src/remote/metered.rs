@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_bucket::{Bucket, BucketCall, Listed};
+use strandline_bucket::{Bucket, BucketCall, ListedObject};
 use strandline_metrics::Counter;
 use tokio::time::{Duration, Instant};
 
@@ -52,19 +52,19 @@ impl RemoteMeters {
 }
 
 #[derive(Debug)]
-pub(super) struct Metered {
+pub(super) struct MeteredBucket {
     pub bucket: Arc<dyn Bucket>,
     pub meters: Arc<RemoteMeters>,
 }
 
-impl Metered {
+impl MeteredBucket {
     fn count<'a, T: 'a>(&'a self, operation: usize, call: BucketCall<'a, T>) -> BucketCall<'a, T> {
         self.meters.requests[operation].inc();
         Box::pin(call.inspect_err(move |_| self.meters.errors[operation].inc()))
     }
 }
 
-impl Bucket for Metered {
+impl Bucket for MeteredBucket {
     fn put<'a>(&'a self, path: &'a str, content: Bytes) -> BucketCall<'a, ()> {
         let bytes = content.len() as u64;
         let put = self.count(PUT, self.bucket.put(path, content));
@@ -76,7 +76,7 @@ impl Bucket for Metered {
         Box::pin(get.inspect_ok(move |content| self.meters.got_bytes.add(content.len() as u64)))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<Listed>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<ListedObject>> {
         self.count(LIST, self.bucket.list(prefix))
     }
 

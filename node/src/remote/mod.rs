@@ -7,10 +7,10 @@
 //! unreachable object is a retriable storage error: `OFFSET_OUT_OF_RANGE` would reset the consumer. The cache is in
 //! memory, because writes to a cache on the disk would delay the journal's syncs.
 
-mod ahead;
 mod cache;
 mod metered;
 mod objects;
+mod read_ahead;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -25,25 +25,25 @@ use crate::config::NodeConfig;
 use crate::env::throttle::Throttle;
 use bytes::Bytes;
 use cache::Cache;
-use metered::Metered;
-use objects::{Listing, Pace};
+use metered::MeteredBucket;
+use objects::{Listing, RequestLimits};
 use std::sync::Arc;
-use strandline_bucket::{Bucket, BucketError, Header, PartitionDir, Sizes, id_path};
+use strandline_bucket::{Bucket, BucketError, Header, PartitionDir, UploadSizes, id_path};
 use strandline_metadata::Image;
 use strandline_record::{Offset, RunName, TierId, TopicPartition};
 use tokio_util::sync::CancellationToken;
 
 /// The bucket, and the cache of what was read from it.
 pub struct Remote {
-    pub sizes: Sizes,
+    pub sizes: UploadSizes,
     pub meters: Arc<RemoteMeters>,
     bucket: Option<Arc<dyn Bucket>>,
     /// Each kind has its own part of the memory, so that blocks never displace what leads a reader to them.
     listings: Arc<Cache<Arc<Listing>>>,
     headers: Arc<Cache<Arc<Header>>>,
     blocks: Arc<Cache<Bytes>>,
-    streaks: ahead::Streaks,
-    pace: Arc<Pace>,
+    sequential_reads: read_ahead::SequentialReads,
+    limits: Arc<RequestLimits>,
 }
 
 /// Names a listing, a header or a block by its run, its first offset and its end. A listing has no offsets.
@@ -53,7 +53,7 @@ impl Remote {
     pub fn new(
         config: &NodeConfig,
         bucket: Option<Arc<dyn Bucket>>,
-        sizes: Sizes,
+        sizes: UploadSizes,
         stopping: &CancellationToken,
     ) -> Self {
         let meters = Arc::<RemoteMeters>::default();
@@ -62,12 +62,12 @@ impl Remote {
         Remote {
             sizes,
             bucket: bucket
-                .map(|bucket| Arc::new(Metered { bucket, meters: meters.clone() }) as Arc<dyn Bucket>),
+                .map(|bucket| Arc::new(MeteredBucket { bucket, meters: meters.clone() }) as Arc<dyn Bucket>),
             listings: Cache::new(sixteenth, &meters, stopping),
             headers: Cache::new(sixteenth, &meters, stopping),
             blocks: Cache::new(14 * sixteenth, &meters, stopping),
-            streaks: ahead::Streaks::default(),
-            pace: Arc::new(Pace::new(rate)),
+            sequential_reads: read_ahead::SequentialReads::default(),
+            limits: Arc::new(RequestLimits::new(rate)),
             meters,
         }
     }

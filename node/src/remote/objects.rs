@@ -1,12 +1,12 @@
-//! The way from an offset to its block: run, listing, object, header.
+//! Resolves an offset to its block, in these steps: run, listing, object, header.
 
-use super::cache::{Cache, Loader, Need, RETRY};
+use super::cache::{Cache, Loader, Priority, RETRY};
 use super::{Key, Miss, Remote};
 use crate::env::throttle::Throttle;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Block, BucketError, Entry, Header, Listed, ObjectName, PartitionDir, chain};
+use strandline_bucket::{Block, BucketError, Entry, Header, ListedObject, ObjectName, PartitionDir, chain};
 use strandline_limits::FairSemaphore;
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::{Offset, TopicId};
@@ -35,15 +35,15 @@ pub(super) struct Listing {
 }
 
 /// The limits for requests of readers. The requests that wait at a limit take turns by topic.
-pub(super) struct Pace {
+pub(super) struct RequestLimits {
     pub rate: Throttle,
     turn: FairSemaphore<TopicId>,
     requests: FairSemaphore<TopicId>,
 }
 
-impl Pace {
+impl RequestLimits {
     pub fn new(rate: Throttle) -> Self {
-        Pace { rate, turn: FairSemaphore::new(1), requests: FairSemaphore::new(REQUESTS_MAX) }
+        RequestLimits { rate, turn: FairSemaphore::new(1), requests: FairSemaphore::new(REQUESTS_MAX) }
     }
 
     /// Charges `bytes` before the request, so that simultaneous ones cannot exceed the rate (KAFKA-19968).
@@ -53,16 +53,16 @@ impl Pace {
         bytes: u64,
         request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
     ) -> Loader<V> {
-        let pace = self.clone();
+        let limits = self.clone();
         Box::pin(async move {
             if bytes > 0 {
-                let _turn = pace.turn.acquire(&topic).await;
-                while let Some(pause) = pace.rate.pause() {
+                let _turn = limits.turn.acquire(&topic).await;
+                while let Some(pause) = limits.rate.pause() {
                     tokio::time::sleep(pause).await;
                 }
-                pace.rate.spend(bytes, 0);
+                limits.rate.spend(bytes, 0);
             }
-            let _permit = pace.requests.acquire(&topic).await;
+            let _permit = limits.requests.acquire(&topic).await;
             request.await.map(|(value, bytes)| (value, bytes as u64)).map_err(|error| error.to_string())
         })
     }
@@ -79,11 +79,16 @@ impl RemotePart<'_> {
     }
 
     /// Returns name and size of the object that has an offset of the run.
-    pub(super) fn object(&self, run: &Run, offset: Offset, need: Need) -> Result<(ObjectName, u64), Miss> {
+    pub(super) fn object(
+        &self,
+        run: &Run,
+        offset: Offset,
+        priority: Priority,
+    ) -> Result<(ObjectName, u64), Miss> {
         let cache = &self.remote.listings;
         let key = self.key(run, Offset::ZERO, Offset::ZERO);
         loop {
-            let Listing { end, objects } = &*self.listing(run, need)?;
+            let Listing { end, objects } = &*self.listing(run, priority)?;
             let found = objects.get(objects.partition_point(|(name, _)| name.end <= offset));
             if let Some(found) = found.filter(|(name, _)| name.base <= offset) {
                 return Ok(*found);
@@ -91,7 +96,7 @@ impl RemotePart<'_> {
             if *end <= offset {
                 // The run has grown.
                 cache.forget(key, Duration::ZERO);
-            } else if need == Need::Ahead || !cache.forget(key, RETRY) {
+            } else if priority == Priority::Ahead || !cache.forget(key, RETRY) {
                 let why = format!("the object with offset {offset} is missing in {}", self.dir.run(run.name));
                 self.remote.meters.load_failed(&why);
                 return Err(Miss::Failed(why));
@@ -99,13 +104,13 @@ impl RemotePart<'_> {
         }
     }
 
-    fn listing(&self, run: &Run, need: Need) -> Result<Arc<Listing>, Miss> {
+    fn listing(&self, run: &Run, priority: Priority) -> Result<Arc<Listing>, Miss> {
         let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
         let dir = self.dir;
         let run = *run;
         let size = |objects: usize| ENTRY_BYTES + objects * size_of::<(ObjectName, u64)>();
         let list = async move {
-            let agreed = |listed: &Listed| match dir.parse(&listed.path)? {
+            let agreed = |listed: &ListedObject| match dir.parse(&listed.path)? {
                 Entry::Object(of, name) if of == run.name && name.base < run.end => {
                     Some((name, listed.bytes))
                 }
@@ -118,10 +123,15 @@ impl RemotePart<'_> {
         };
         let key = self.key(&run, Offset::ZERO, Offset::ZERO);
         let bytes = size(run.objects as usize) as u64;
-        self.use_once(&self.remote.listings, key, need, bytes, list)
+        self.use_once(&self.remote.listings, key, priority, bytes, list)
     }
 
-    pub(super) fn header(&self, run: &Run, name: ObjectName, need: Need) -> Result<Arc<Header>, Miss> {
+    pub(super) fn header(
+        &self,
+        run: &Run,
+        name: ObjectName,
+        priority: Priority,
+    ) -> Result<Arc<Header>, Miss> {
         let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
         let dir = self.dir;
         let of = run.name;
@@ -130,11 +140,17 @@ impl RemotePart<'_> {
             let bytes = ENTRY_BYTES + size_of_val(&*header.blocks) + size_of_val(&*header.aborted);
             Ok((Arc::new(Header { epochs: Vec::new(), topic: Default::default(), ..header }), bytes))
         };
-        self.use_once(&self.remote.headers, self.key(run, name.base, name.end), need, HEADER_BYTES, read)
+        self.use_once(&self.remote.headers, self.key(run, name.base, name.end), priority, HEADER_BYTES, read)
     }
 
     /// Returns a verified block, which the cache holds until it is released.
-    pub(super) fn block(&self, run: &Run, name: ObjectName, block: Block, need: Need) -> Result<Bytes, Miss> {
+    pub(super) fn block(
+        &self,
+        run: &Run,
+        name: ObjectName,
+        block: Block,
+        priority: Priority,
+    ) -> Result<Bytes, Miss> {
         let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
         let dir = self.dir;
         let of = run.name;
@@ -146,20 +162,20 @@ impl RemotePart<'_> {
         };
         let bytes = block.bytes.into();
         let key = self.key(run, block.base, block.end);
-        self.remote.blocks.get(key, need, bytes, || self.remote.pace.limit(dir.tp.topic, bytes, read))
+        self.remote.blocks.get(key, priority, bytes, || self.remote.limits.limit(dir.tp.topic, bytes, read))
     }
 
     fn use_once<V: Clone + Send + 'static>(
         &self,
         cache: &Arc<Cache<V>>,
         key: Key,
-        need: Need,
+        priority: Priority,
         bytes: u64,
         request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
     ) -> Result<V, Miss> {
         let topic = self.dir.tp.topic;
         cache
-            .get(key, need, bytes, || self.remote.pace.limit(topic, 0, request))
+            .get(key, priority, bytes, || self.remote.limits.limit(topic, 0, request))
             .inspect(|_| cache.release(key))
     }
 }
@@ -185,13 +201,13 @@ mod tests {
     /// Returns the time for one load of a topic that comes after 2 000 loads of another. Each value has one byte.
     async fn time_behind_a_flood(cache_bytes: u64) -> Duration {
         let cache = Cache::<()>::new(cache_bytes, &Arc::default(), &CancellationToken::new());
-        let pace = Arc::new(Pace::new(Throttle::new(0)));
+        let limits = Arc::new(RequestLimits::new(Throttle::new(0)));
         let get = |topic, offset| {
             let request = async {
                 sleep(ROUND_TRIP).await;
                 Ok(((), 1))
             };
-            cache.get(key_of(topic, offset), Need::Now, 1, || pace.limit(topic, 1, request))
+            cache.get(key_of(topic, offset), Priority::Now, 1, || limits.limit(topic, 1, request))
         };
         let [busy, quiet] = [1, 2].map(|id| TopicId(Uuid::from_u128(id)));
         let flood = (0..2000).map(async |offset| {

@@ -1,6 +1,6 @@
 //! Reads batches by offset.
 
-use super::cache::Need;
+use super::cache::Priority;
 use super::{Miss, RemotePart};
 use bytes::Bytes;
 use strandline_record::{BatchHeader, BatchIter, LeaderEpoch, Offset, filler_batch};
@@ -49,8 +49,8 @@ impl RemotePart<'_> {
                 return Ok(read.filler(end, self.epoch_at(from).unwrap_or(LeaderEpoch(0))));
             }
         };
-        let (name, _) = self.object(run, from, Need::Now)?;
-        let header = self.header(run, name, Need::Now)?;
+        let (name, _) = self.object(run, from, Priority::Now)?;
+        let header = self.header(run, name, Priority::Now)?;
         let mut parts = Vec::new();
         let mut taken = 0;
         let mut next = from;
@@ -59,7 +59,7 @@ impl RemotePart<'_> {
             let bytes = match self.remote.blocks.get_loaded(key) {
                 Some(bytes) => bytes,
                 None if taken > 0 => break,
-                None => self.block(run, name, *block, Need::Now)?,
+                None => self.block(run, name, *block, Priority::Now)?,
             };
             let mut range = 0..0;
             let end = block.end.min(run.end);

@@ -1,7 +1,7 @@
 //! Logs that a cluster has only after rare failures.
 
 use super::*;
-use strandline_bucket::{Contents, ObjectName, encode};
+use strandline_bucket::{ObjectContents, ObjectName, encode};
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::{BatchHeader, LeaderEpoch, PartitionId, TopicId, filler_batch};
 use strandline_testbed::bucket::SimBucket;
@@ -19,7 +19,8 @@ async fn gaps_and_a_cut_filler_are_read_as_fillers_that_end_where_records_may_fo
     let batches = &[filler_batch(base, end.plus(-1), epoch)];
     let epochs = vec![(epoch, base)];
     let (aborted, topic) = Default::default();
-    let object = encode(Contents { base, end, batches, epochs: epochs.clone(), aborted, topic }, 1).unwrap();
+    let object =
+        encode(ObjectContents { base, end, batches, epochs: epochs.clone(), aborted, topic }, 1).unwrap();
     let name = RunName { epoch, number: 0, base };
     let max_timestamp_ms = -1;
     let age_time_ms = 0;
@@ -29,7 +30,7 @@ async fn gaps_and_a_cut_filler_are_read_as_fillers_that_end_where_records_may_fo
     let log = Arc::new(RemoteLog { tier, log_start: Offset(2), runs, epochs });
     let config = NodeConfig::default();
     let stopping = CancellationToken::new();
-    let remote = &Remote::new(&config, Some(Arc::new(bucket)), Sizes::default(), &stopping);
+    let remote = &Remote::new(&config, Some(Arc::new(bucket)), UploadSizes::default(), &stopping);
     let part = RemotePart { remote, dir, log, local_start: Offset(3 << 30) };
     for (from, next) in [(2, 10), (12, 20), (20, 20 + i64::from(i32::MAX)), (2 << 30, 3 << 30)] {
         let read =

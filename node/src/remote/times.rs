@@ -1,7 +1,7 @@
 //! Searches by timestamp. The largest timestamp of a run, an object or a block is only an upper bound: its
 //! record may lie below the log start or beyond a cut.
 
-use super::cache::Need;
+use super::cache::Priority;
 use super::{Miss, RemotePart, until_loaded};
 use crate::env::disk_reads::DiskReads;
 use bytes::Bytes;
@@ -82,19 +82,19 @@ impl RemotePart<'_> {
         if *at >= run.end.min(self.local_start) {
             return Ok(None);
         }
-        let (name, _) = until_loaded(|| self.object(run, *at, Need::Now)).await?;
+        let (name, _) = until_loaded(|| self.object(run, *at, Priority::Now)).await?;
         *at = name.end;
         Ok(Some(name))
     }
 
     async fn blocks(&self, run: &Run, name: ObjectName) -> Result<Vec<Block>, Miss> {
-        let mut blocks = until_loaded(|| self.header(run, name, Need::Now)).await?.blocks.clone();
+        let mut blocks = until_loaded(|| self.header(run, name, Priority::Now)).await?.blocks.clone();
         blocks.retain(|block| block.end > self.log.log_start && block.base < run.end.min(self.local_start));
         Ok(blocks)
     }
 
     async fn batches(&self, run: &Run, name: ObjectName, block: Block) -> Result<BlockBatches, Miss> {
-        let bytes = until_loaded(|| self.block(run, name, block, Need::Now)).await?;
+        let bytes = until_loaded(|| self.block(run, name, block, Priority::Now)).await?;
         self.remote.blocks.release(self.key(run, block.base, block.end));
         let start = self.log.log_start.max(block.base);
         let mut batches = Vec::new();

@@ -190,7 +190,7 @@ impl Batch {
 
 /// A log as some queues see it. Its visible batches never change, except that compaction removes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct View {
+pub(super) struct LogView {
     pub tp: TopicPartition,
     pub epoch: LeaderEpoch,
     pub is_committed: bool,
@@ -198,25 +198,25 @@ pub(super) struct View {
 
 #[derive(Debug, Default)]
 pub(super) struct BatchCache {
-    whole: Mutex<Cached>,
-    extracts: Mutex<Cached>,
+    whole: Mutex<CachedBatches>,
+    extracts: Mutex<CachedBatches>,
 }
 
 #[derive(Debug, Default)]
-struct Cached {
+struct CachedBatches {
     /// By last offset.
-    batches: BTreeMap<(View, Offset), Arc<Batch>>,
-    oldest_first: VecDeque<(View, Offset)>,
+    batches: BTreeMap<(LogView, Offset), Arc<Batch>>,
+    oldest_first: VecDeque<(LogView, Offset)>,
     memory: usize,
 }
 
 impl BatchCache {
-    pub fn get(&self, view: View, offset: Offset) -> Option<Arc<Batch>> {
+    pub fn get(&self, view: LogView, offset: Offset) -> Option<Arc<Batch>> {
         self.whole.lock().get(view, offset)
     }
 
     /// Returns the extract for the first of some ascending offsets, if it has all of them that its batch has.
-    pub fn extract(&self, view: View, offsets: &[Offset]) -> Option<Arc<Batch>> {
+    pub fn extract(&self, view: LogView, offsets: &[Offset]) -> Option<Arc<Batch>> {
         let extract = self.extracts.lock().get(view, *offsets.first()?)?;
         let end = extract.header.next_offset();
         let mut within = offsets.iter().take_while(|offset| **offset < end);
@@ -224,7 +224,7 @@ impl BatchCache {
     }
 
     /// Keeps the batches of a read, and returns the first.
-    pub fn add(&self, view: View, fetched: &Fetched) -> Option<Arc<Batch>> {
+    pub fn add(&self, view: LogView, fetched: &Fetched) -> Option<Arc<Batch>> {
         let mut first = None;
         for (header, bytes) in BatchIter::new(&fetched.batches).flatten() {
             let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
@@ -243,7 +243,7 @@ impl BatchCache {
     pub async fn decode(
         &self,
         context: &Context,
-        view: View,
+        view: LogView,
         batch: Arc<Batch>,
         due: Option<Due>,
     ) -> Result<Arc<Batch>, ServeError> {
@@ -265,34 +265,34 @@ impl BatchCache {
 
     /// Frees all but the extracts, whose records may be due much later. A batch that is still needed is read again.
     pub fn clear_whole_batches(&self) {
-        *self.whole.lock() = Cached::default();
+        *self.whole.lock() = CachedBatches::default();
     }
 
     pub fn clear(&self) {
         self.clear_whole_batches();
-        *self.extracts.lock() = Cached::default();
+        *self.extracts.lock() = CachedBatches::default();
     }
 
-    fn insert_decoded(&self, view: View, (whole, extract): (Batch, Option<Batch>)) -> Arc<Batch> {
+    fn insert_decoded(&self, view: LogView, (whole, extract): (Batch, Option<Batch>)) -> Arc<Batch> {
         if let Some(extract) = extract {
             self.extracts.lock().insert(view, extract, EXTRACTS_BYTES);
         }
         self.insert(view, whole)
     }
 
-    fn insert(&self, view: View, batch: Batch) -> Arc<Batch> {
+    fn insert(&self, view: LogView, batch: Batch) -> Arc<Batch> {
         let room = CACHE_BYTES - self.extracts.lock().memory;
         self.whole.lock().insert(view, batch, room)
     }
 }
 
-impl Cached {
-    fn get(&self, view: View, offset: Offset) -> Option<Arc<Batch>> {
+impl CachedBatches {
+    fn get(&self, view: LogView, offset: Offset) -> Option<Arc<Batch>> {
         let ((found, _), batch) = self.batches.range((view, offset)..).next()?;
         (*found == view && batch.header.base_offset() <= offset).then(|| batch.clone())
     }
 
-    fn insert(&mut self, view: View, batch: Batch, room: usize) -> Arc<Batch> {
+    fn insert(&mut self, view: LogView, batch: Batch, room: usize) -> Arc<Batch> {
         let key = (view, batch.header.last_offset());
         let batch = Arc::new(batch);
         self.memory += batch.memory;
@@ -331,7 +331,7 @@ mod tests {
         let stored = Batch::new(BatchHeader::parse(&bytes).unwrap(), false, &bytes);
         let whole = stored.decoded(INLINE_BYTES, None).unwrap().0;
         let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
-        let view = View { tp, epoch: LeaderEpoch(3), is_committed: false };
+        let view = LogView { tp, epoch: LeaderEpoch(3), is_committed: false };
         let cache = BatchCache::default();
         let mut decodes = 0;
         for due in (0..400).map(due).collect::<std::collections::BTreeSet<_>>() {
@@ -356,7 +356,7 @@ mod tests {
         let whole = Batch::new(BatchHeader::parse(&bytes).unwrap(), false, &bytes);
         let extract = Batch { extracted: vec![Offset(0)], ..whole.clone() };
         let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
-        let view = View { tp, epoch: LeaderEpoch(0), is_committed: false };
+        let view = LogView { tp, epoch: LeaderEpoch(0), is_committed: false };
         let cache = BatchCache::default();
         cache.insert_decoded(view, (whole, Some(extract)));
         assert!(cache.get(view, Offset(0)).is_some());

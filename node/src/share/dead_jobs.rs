@@ -22,10 +22,10 @@ const SCAN_TIME: Duration = Duration::from_millis(500);
 /// For each partition of a group's dead-letter topic, offsets that are known to hold only its letters. So a topic
 /// with one writer is read only once.
 #[derive(Debug, Default)]
-pub struct KnownLetters(Mutex<BTreeMap<LetterKey, Range<Offset>>>);
+pub struct KnownDeadLetters(Mutex<BTreeMap<DeadLetterKey, Range<Offset>>>);
 
 /// A partition, the epoch in which this node leads it, and a group.
-type LetterKey = (TopicPartition, LeaderEpoch, String);
+type DeadLetterKey = (TopicPartition, LeaderEpoch, String);
 
 /// Counts dead jobs in the partitions that this node leads.
 pub struct DeadJobCounter<'a> {
@@ -90,7 +90,7 @@ impl<'a> DeadJobCounter<'a> {
     async fn count_own_letters(
         &self,
         scan: &LogScan<'_>,
-        key: LetterKey,
+        key: DeadLetterKey,
         unsent: &[Range<Offset>],
     ) -> Option<u64> {
         let start = unsent.first()?.start;

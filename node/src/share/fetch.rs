@@ -7,11 +7,11 @@
 //! An empty fetch waits a quarter of the time since a backlog moved at another node, because some clients ask one node
 //! at a time. It waits 1 ms more for each other member, which bounds the empty fetches of a large group.
 
-use super::elsewhere::other_suspect;
+use super::other_partitions::other_suspect;
 use super::queue::Queue;
-use super::reader::{FillOutcome, Prepared, Reader};
+use super::reader::{FillOutcome, PreparedRecords, Reader};
 use super::saves::SAVE_TIMEOUT;
-use super::{Acquired, Delivery, Receive, Received, Shares};
+use super::{AcquiredRange, Delivery, Receive, ReceiveResult, Shares};
 use crate::error::ServeError;
 use crate::partition::FetchWaiter;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const FURTHER_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Responses up to this size may use the memory that is kept for readers at the log end.
 const SMALL_BYTES: usize = 64 << 10;
-/// Longest random pause of a fetch whose member holds a suspect. It parts the nodes that offer one at once.
+/// Longest random pause of a fetch whose member holds a suspect. It separates nodes that offer one at the same time.
 const SUSPECT_PAUSE_MS: u64 = 50;
 /// Pauses between the looks at whether the other nodes have given their suspects back.
 const YIELD_PAUSES_MS: [u64; 5] = [2, 8, 30, 100, 0];
@@ -55,7 +55,7 @@ struct Fetch<'a> {
 
 impl Shares {
     /// Locks records of partitions that the client may read. Cancel safe.
-    pub fn receive<'a>(&'a self, request: &'a Receive, lock: Duration) -> BoxFuture<'a, Received> {
+    pub fn receive<'a>(&'a self, request: &'a Receive, lock: Duration) -> BoxFuture<'a, ReceiveResult> {
         Box::pin(async move {
             let context = &self.common.context;
             let deadline = context.clock.shared_deadline(request.wait);
@@ -127,7 +127,7 @@ impl Shares {
                 }
             }
             results.extend(fetch.deliveries.drain(..).map(|(queue, it)| (queue.partition.tp(), Ok(it))));
-            Received { partitions: results, lock, memory }
+            ReceiveResult { partitions: results, lock, memory }
         })
     }
 }
@@ -277,13 +277,13 @@ impl Fetch<'_> {
         }
     }
 
-    fn acquire(&mut self, queue: &Arc<Queue>, prepared: Prepared) -> Result<(), ServeError> {
+    fn acquire(&mut self, queue: &Arc<Queue>, prepared: PreparedRecords) -> Result<(), ServeError> {
         let reset = queue.reset;
         let leader_epoch = queue.epoch;
         let serial = self.lock.serial;
         let (rules, _) = queue.rules()?;
         self.lock.origin = Some((queue.common.context.id, leader_epoch));
-        let mut acquired: Vec<Acquired> = Vec::new();
+        let mut acquired: Vec<AcquiredRange> = Vec::new();
         queue.change(|core, now| {
             for (offset, record_epoch) in prepared.offsets {
                 let Some(deliveries) = core.acquire(offset, &self.lock, now) else { continue };
@@ -294,7 +294,7 @@ impl Fetch<'_> {
                     Some(run) if (Receipt { offset: run.last.plus(1), ..run.receipt }) == receipt => {
                         run.last = offset
                     }
-                    _ => acquired.push(Acquired { first: offset, last: offset, receipt }),
+                    _ => acquired.push(AcquiredRange { first: offset, last: offset, receipt }),
                 }
             }
         });

@@ -51,7 +51,7 @@ impl Shares {
         tokio::time::timeout(SAVE_TIMEOUT, peer.forward_outcomes(request)).await.ok()?.ok().map(drop)
     }
 
-    /// Applies acknowledgements whose rights another node has checked. They are not passed on again.
+    /// Applies acknowledgements whose permissions another node has checked. They are not passed on again.
     pub async fn take_forwarded(
         &self,
         request: ForwardOutcomesRequest,

@@ -19,21 +19,21 @@
 mod acknowledge;
 mod batches;
 pub mod dead_jobs;
-mod elsewhere;
+pub mod dead_letters;
 mod explain;
 mod fetch;
 mod forward;
-pub mod letters;
 mod operator;
+mod other_partitions;
 mod queue;
-mod raise;
 mod reader;
 mod saves;
 pub mod scan;
+mod start_offset;
 pub mod status;
 mod types;
 
-pub use acknowledge::Acknowledged;
+pub use acknowledge::PendingAcknowledgements;
 pub use types::*;
 
 use crate::context::Context;
@@ -69,17 +69,17 @@ type Queues = BTreeMap<(TopicPartition, Arc<str>), Arc<Queue>>;
 /// The queues of the partitions that this node leads.
 pub struct Shares {
     broker: Arc<Broker>,
-    common: Arc<Common>,
+    common: Arc<CommonState>,
     queues: Mutex<Queues>,
-    known_letters: dead_jobs::KnownLetters,
+    known_letters: dead_jobs::KnownDeadLetters,
     image_changed: Notify,
     /// Numbers the fetches.
     tickets: AtomicU64,
-    backlogs: elsewhere::Backlogs,
+    backlogs: other_partitions::Backlogs,
 }
 
 /// The parts that all queues use.
-struct Common {
+struct CommonState {
     context: Arc<Context>,
     batches: batches::BatchCache,
     saves: saves::Saves,
@@ -88,7 +88,7 @@ struct Common {
     is_winding_down: AtomicBool,
 }
 
-impl Common {
+impl CommonState {
     fn now(&self) -> Now {
         let clock = &self.context.clock;
         let known_ms = clock.delivery_ms(self.proven_ms.load(Ordering::Relaxed));
@@ -136,7 +136,7 @@ impl Shares {
         let context = broker.context().clone();
         Arc::new(Shares {
             broker,
-            common: Arc::new(Common {
+            common: Arc::new(CommonState {
                 context,
                 batches: Default::default(),
                 saves: Default::default(),
@@ -161,8 +161,8 @@ impl Shares {
     /// Prepares a planned stop, within a part of `limit`: hands out no more records, and saves all locks. Short
     /// jobs of members get time to end, because Kafka's clients acknowledge only at the node that delivered.
     ///
-    /// Returns the time for which the node should still answer after it has given up its partitions. A member
-    /// whose last fetch here fails would give up its session, and the acknowledgements of its running jobs.
+    /// Returns the time for which the node should still respond after it has given up its partitions. A member whose
+    /// last fetch here fails would give up its session, and the acknowledgements of its running jobs.
     pub async fn wind_down(&self, limit: Duration) -> Duration {
         self.common.is_winding_down.store(true, Ordering::Relaxed);
         let queues = self.running();

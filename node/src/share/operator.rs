@@ -1,5 +1,5 @@
-//! An operator accepts, rejects or runs one record by its offset. An open record is not read for that, so one
-//! that cannot be read has an exit too.
+//! An operator accepts, rejects or runs one record by its offset. An open record is not read for that, so one that
+//! cannot be read can be settled too.
 
 use super::Shares;
 use super::explain::wire_job;

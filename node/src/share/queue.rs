@@ -4,9 +4,9 @@
 //! A record wakes one waiting fetch, and the next one 5 ms later. So a hundred idle workers do not race for it, and one
 //! that is stuck does not hold it back.
 
-use super::Common;
-use super::letters::{self, Letter, LetterCopy};
-use super::reader::{FillOutcome, Reader, Turn};
+use super::CommonState;
+use super::dead_letters::{self, DeadLetter, RecordCopy};
+use super::reader::{FillOutcome, Reader, ReaderState};
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use crate::partition::{FetchWaiter, Partition};
@@ -46,9 +46,9 @@ pub(super) struct Queue {
     pub epoch: LeaderEpoch,
     /// See [`ShareProgress::reset`].
     pub reset: u64,
-    pub common: Arc<Common>,
+    pub common: Arc<CommonState>,
     /// Held by the [`Reader`].
-    pub turn: tokio::sync::Mutex<Turn>,
+    pub turn: tokio::sync::Mutex<ReaderState>,
     /// Whether a read has met a transaction, so that some unread offsets may have no job.
     pub has_transactions: AtomicBool,
     /// The agreed revision, and whether the queue has ended.
@@ -95,7 +95,7 @@ fn rules(image: &Image, group: &str, partition: &Partition) -> (Rules, bool) {
 impl Queue {
     /// Continues the progress that `image` has, in which `epoch` is the partition's leader epoch.
     pub fn new(
-        common: Arc<Common>,
+        common: Arc<CommonState>,
         group: Arc<str>,
         partition: Arc<Partition>,
         epoch: LeaderEpoch,
@@ -309,7 +309,7 @@ impl Queue {
         }
     }
 
-    /// Returns the next save. The caller answers it with [`Queue::saved`] or [`Queue::end`].
+    /// Returns the next save. The caller reports its outcome with [`Queue::saved`] or [`Queue::end`].
     pub fn begin_save(&self) -> Option<ShareSave> {
         let mut changes = {
             let mut state = self.state.lock();
@@ -477,13 +477,14 @@ impl Queue {
             self.read_letters(settings.dead_letter_copy).await.map_err(|error| error.to_string())?;
         let offsets: Vec<Offset> = letters.iter().map(|letter| letter.offset).collect();
         if !letters.is_empty() {
-            letters::write(broker, &settings, &self.group, self.partition.tp(), self.reset, letters).await?;
+            dead_letters::write(broker, &settings, &self.group, self.partition.tp(), self.reset, letters)
+                .await?;
         }
         self.change(|core, _| offsets.into_iter().for_each(|offset| core.letter_written(offset)));
         Ok(())
     }
 
-    async fn read_letters(&self, with_copies: bool) -> Result<Vec<Letter>, ServeError> {
+    async fn read_letters(&self, with_copies: bool) -> Result<Vec<DeadLetter>, ServeError> {
         let mut reader = Reader::beside(self).await?;
         let dead: Vec<_> = self.inspect(|core| core.dead().take(LETTERS_MAX).collect());
         let mut letters = Vec::new();
@@ -501,12 +502,12 @@ impl Queue {
             let checksum = record
                 .as_ref()
                 .map(|it| letter_checksum(it.timestamp_ms, it.key.as_deref(), it.value.as_deref()));
-            let record = record.map(|it| LetterCopy { key: it.key, value: it.value, headers: it.headers });
-            if let Some(LetterCopy { key, value, headers }) = &record {
+            let record = record.map(|it| RecordCopy { key: it.key, value: it.value, headers: it.headers });
+            if let Some(RecordCopy { key, value, headers }) = &record {
                 let texts = headers.iter().flat_map(|header| header.value.iter().chain([&header.key]));
                 bytes += texts.chain(key).chain(value).map(|text| text.len()).sum::<usize>();
             }
-            letters.push(Letter { offset, deliveries, reason, record, checksum });
+            letters.push(DeadLetter { offset, deliveries, reason, record, checksum });
             if bytes >= LETTER_BYTES || reader.is_spent() {
                 break;
             }

@@ -1,6 +1,6 @@
 //! A queue's reads from its log: to admit records, to deliver them, and for their dead letters.
 
-use super::batches::{Batch, View};
+use super::batches::{Batch, LogView};
 use super::queue::Queue;
 use crate::error::ServeError;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const SLOW_READ: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The state that one [`Reader`] leaves for the next.
 #[derive(Default)]
-pub(super) struct Turn {
+pub(super) struct ReaderState {
     /// Whether the last delivery left out some delayed records. No more are admitted while those are
     /// available: deliveries take the lowest offsets, so later times would overtake them again and again.
     has_leftovers: bool,
@@ -39,13 +39,13 @@ pub(super) enum FillOutcome {
     Interrupted,
 }
 
-/// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
+/// Exclusive access to a queue's reads and cursors. Fetches get it in the order of their arrival.
 pub(super) struct Reader<'a> {
     queue: &'a Queue,
     /// `None` in a reader that moves no cursor.
-    turn: Option<tokio::sync::MutexGuard<'a, Turn>>,
+    turn: Option<tokio::sync::MutexGuard<'a, ReaderState>>,
     rules: Rules,
-    view: View,
+    view: LogView,
     isolation: Isolation,
     visible: Range<Offset>,
     /// Whether the keys or the headers of records matter.
@@ -57,7 +57,7 @@ pub(super) struct Reader<'a> {
 
 /// Records that are ready to be locked and sent.
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(super) struct PreparedRecords {
     pub batches: Vec<Bytes>,
     pub bytes: usize,
     /// Each with the leader epoch of its batch.
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
         let (rules, is_committed) = queue.rules()?;
         let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
         let visible = queue.partition.visible(queue.epoch, isolation).await?;
-        let view = View { tp: queue.partition.tp(), epoch: queue.epoch, is_committed };
+        let view = LogView { tp: queue.partition.tp(), epoch: queue.epoch, is_committed };
         let has_delays = queue.partition.has_delays();
         let needs_content = rules.is_ordered || has_delays;
         Ok(Reader {
@@ -226,8 +226,8 @@ impl<'a> Reader<'a> {
         mut offsets: &[Offset],
         max_bytes: usize,
         is_first: bool,
-    ) -> Result<Prepared, ServeError> {
-        let mut prepared = Prepared::default();
+    ) -> Result<PreparedRecords, ServeError> {
+        let mut prepared = PreparedRecords::default();
         let began = tokio::time::Instant::now();
         let last = offsets.last().copied();
         while !offsets.is_empty() && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME) {

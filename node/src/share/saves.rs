@@ -62,10 +62,10 @@ impl Saves {
 pub(super) async fn propose(
     context: &Context,
     saves: Vec<ShareSave>,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Result<Vec<bool>, ServeError> {
     let count = saves.len();
-    let command = Command::SaveShareProgress { saves, now_ms };
+    let command = Command::SaveShareProgress { saves, now_ms: wall_ms };
     match context.metadata.propose(command, SAVE_TIMEOUT).await? {
         Response::SharesSaved(saved) if saved.len() == count => Ok(saved),
         other => Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
@@ -97,10 +97,10 @@ impl Shares {
     /// Repeats a proposal until its outcome is known, and returns for each save whether the metadata has it.
     async fn propose_until_decided(&self, saves: Vec<ShareSave>) -> Vec<bool> {
         let context = &self.common.context;
-        let now_ms = context.clock.proven_ms().unwrap_or(self.common.proven_ms.load(Ordering::Relaxed));
+        let wall_ms = context.clock.proven_ms().unwrap_or(self.common.proven_ms.load(Ordering::Relaxed));
         let began = tokio::time::Instant::now();
         loop {
-            match propose(context, saves.clone(), now_ms).await {
+            match propose(context, saves.clone(), wall_ms).await {
                 Ok(saved) => return saved,
                 Err(error) => tracing::debug!(%error, "cannot save the progress of queues; trying again"),
             }

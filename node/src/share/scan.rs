@@ -1,6 +1,6 @@
 //! Short reads of a leader for figures that offsets alone do not give. They count as no client's traffic.
 
-use super::batches::{BatchCache, View};
+use super::batches::{BatchCache, LogView};
 use crate::context::Context;
 use crate::partition::Partition;
 use std::ops::{ControlFlow, Range};
@@ -16,7 +16,7 @@ pub struct LogScan<'a> {
     context: &'a Context,
     partition: &'a Partition,
     isolation: Isolation,
-    view: View,
+    view: LogView,
     visible: Range<Offset>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> LogScan<'a> {
     pub async fn new(context: &'a Context, partition: &'a Partition, isolation: Isolation) -> Option<Self> {
         let epoch = partition.leader_epoch().ok()?;
         let visible = partition.visible(epoch, isolation).await.ok()?;
-        let view = View { tp: partition.tp(), epoch, is_committed: isolation == Isolation::Committed };
+        let view = LogView { tp: partition.tp(), epoch, is_committed: isolation == Isolation::Committed };
         Some(LogScan { context, partition, isolation, view, visible })
     }
 

@@ -33,7 +33,7 @@ pub struct ReportedQueues {
     pub dead_jobs: BTreeMap<String, v1::DeadJobs>,
 }
 
-/// Asks the leaders of the groups' partitions. The result lacks those whose leader does not answer in time.
+/// Asks the leaders of the groups' partitions. The result lacks those whose leader does not respond in time.
 pub async fn ask(broker: &Broker, shares: &Shares, image: &Image, groups: &BTreeSet<&str>) -> ReportedQueues {
     let mut leaders = BTreeSet::new();
     for group in groups {
@@ -87,14 +87,18 @@ async fn ask_leader(
     request: QueuesRequest,
 ) -> Option<QueuesReply> {
     if id == broker.context().id {
-        return answer(broker, shares, request).await.ok();
+        return respond(broker, shares, request).await.ok();
     }
     let mut leader = broker.context().peers.client(id, &image.broker(id)?.endpoints.peer).ok()?;
     Some(tokio::time::timeout(DEADLINE, leader.queues(request)).await.ok()?.ok()?.into_inner())
 }
 
-/// Answers for the partitions that this node leads.
-pub async fn answer(broker: &Broker, shares: &Shares, request: QueuesRequest) -> Result<QueuesReply, Status> {
+/// Responds for the partitions that this node leads.
+pub async fn respond(
+    broker: &Broker,
+    shares: &Shares,
+    request: QueuesRequest,
+) -> Result<QueuesReply, Status> {
     let context = broker.context();
     let image = context.metadata.image_at(request.metadata_index, DEADLINE).await;
     let image = image.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -157,7 +161,7 @@ async fn describe(queue: &Queue, jobs: usize, deadline: Instant) -> v1::QueueSta
 
 /// The status of a progress that the leader has not loaded: just after a reset, or in the copy of a link. It
 /// lacks the delayed records that the cursor has passed.
-fn estimate(progress: &ShareProgress, log_start: Offset, end: Offset, now_ms: i64) -> v1::QueueStatus {
+fn estimate(progress: &ShareProgress, log_start: Offset, end: Offset, wall_ms: i64) -> v1::QueueStatus {
     let unread = (end.0 - progress.cursor.next.max(log_start).0).max(0) as u64;
     let mut status =
         v1::QueueStatus { available: unread, lag: unread, is_estimate: true, ..Default::default() };
@@ -167,7 +171,7 @@ fn estimate(progress: &ShareProgress, log_start: Offset, end: Offset, now_ms: i6
         *match state {
             OpenState { dead: Some(_), .. } => &mut status.dead,
             OpenState { lock: Some(_), .. } => &mut status.locked,
-            _ if state.not_before_ms > Some(now_ms) => &mut status.backoff,
+            _ if state.not_before_ms > Some(wall_ms) => &mut status.backoff,
             _ => &mut status.available,
         } += count;
     }

@@ -34,7 +34,7 @@ pub struct Receive {
 
 /// The result of a [`Receive`].
 #[derive(Debug)]
-pub struct Received {
+pub struct ReceiveResult {
     /// The partitions with records or an error. With a maximum of 0, an empty delivery says that some are
     /// available.
     pub partitions: Vec<(TopicPartition, Result<Delivery, ServeError>)>,
@@ -49,12 +49,12 @@ pub struct Received {
 pub struct Delivery {
     /// Whole batches in ascending order. They have every acquired offset, and perhaps others.
     pub batches: Bytes,
-    pub acquired: Vec<Acquired>,
+    pub acquired: Vec<AcquiredRange>,
 }
 
 /// Consecutive records whose receipts differ only in the offset.
 #[derive(Clone, Copy, Debug)]
-pub struct Acquired {
+pub struct AcquiredRange {
     pub first: Offset,
     /// Inclusive.
     pub last: Offset,

@@ -9,13 +9,13 @@
 //! rule for held appends.
 //!
 //! The other queues on the write path make the same distinction at 64 KiB: `node/src/context/journal_room` and
-//! `node/src/partition/replica/turns.rs`. A small write still waits for bulk in its own partition, on its own
+//! `node/src/partition/replica/ready_queue.rs`. A small write still waits for bulk in its own partition, on its own
 //! connection, and in the socket buffers between two nodes. It also waits while its replication stream has no room in
 //! the follower's journal, which may happen when a node catches up on many partitions.
 
-use super::choice::Load;
+use super::target_chooser::GroupLoad;
 use super::segment_sync::{SegmentSync, SyncScope};
-use super::{NewEntry, cost};
+use super::{NewEntry, entry_bytes};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use strandline_record::TopicPartition;
@@ -78,10 +78,10 @@ impl HeldAppends {
         let ticket = self.next;
         self.next.0 += 1;
         self.order.insert(ticket, entry.tp);
-        self.bytes += cost(&entry.op);
+        self.bytes += entry_bytes(&entry.op);
         let seq = Arc::new(OnceLock::new());
         let log = self.logs.entry(entry.tp).or_default();
-        log.bytes += cost(&entry.op);
+        log.bytes += entry_bytes(&entry.op);
         log.appends.push_back(HeldAppend { ticket, entry, seq: seq.clone() });
         Seq::Held(seq)
     }
@@ -93,12 +93,12 @@ impl HeldAppends {
             return None;
         }
         let append = log.appends.pop_front()?;
-        log.bytes -= cost(&append.entry.op);
+        log.bytes -= entry_bytes(&append.entry.op);
         if log.appends.is_empty() {
             assert_eq!(log.bytes, 0, "a log without held appends has no held bytes");
             self.logs.remove(&tp);
         }
-        self.bytes -= cost(&append.entry.op);
+        self.bytes -= entry_bytes(&append.entry.op);
         let owner = self.order.remove(&append.ticket);
         assert_eq!(owner, Some(tp), "each held append is listed in the order of all logs");
         Some(append)
@@ -115,8 +115,8 @@ impl HeldAppends {
         self.next
     }
 
-    pub fn load(&self) -> Load {
-        Load { bytes: self.bytes, files: self.logs.len() }
+    pub fn load(&self) -> GroupLoad {
+        GroupLoad { bytes: self.bytes, files: self.logs.len() }
     }
 
     pub fn bytes_of(&self, tp: TopicPartition) -> usize {
@@ -149,7 +149,7 @@ impl HeldAppends {
         Some(SegmentSync {
             scope: SyncScope::File { tp, number, file: file.upgrade()?, from: first_range.start },
             before: Ticket(last.ticket.0 + 1),
-            load: Load { bytes: (last_range.end - first_range.start) as usize, files: 1 },
+            load: GroupLoad { bytes: (last_range.end - first_range.start) as usize, files: 1 },
         })
     }
 }

@@ -3,8 +3,8 @@
 //! An item and its note change in one Raft entry, so there is no copy that the link would not remove again. The notes of
 //! both clusters of a mirror count: they tell a former primary which of its items the other one has taken over.
 
-use super::peer::Side;
-use super::walk::{Differing, Task, Walk};
+use super::peer::ClusterState;
+use super::walk::{DifferingNames, Walk, WalkMode};
 use super::{Failure, describe, some_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,17 +27,17 @@ trait Item: Ord + Clone {
     fn note(self) -> LinkNote;
     fn of_note(note: &LinkNote) -> Option<&Self>;
     fn name(&self) -> String;
-    fn all(side: &Side) -> &BTreeMap<Self, Self::Value>;
+    fn all(side: &ClusterState) -> &BTreeMap<Self, Self::Value>;
     /// Returns the changes that set (`Some`) and remove items.
     fn changes(changes: Vec<(Self, Option<Self::Value>)>) -> Vec<LinkChange>;
 }
 
-pub(super) async fn visit_rules(walk: &Walk<'_>) -> Differing {
+pub(super) async fn visit_rules(walk: &Walk<'_>) -> DifferingNames {
     let round = &walk.round;
     if let Some(mut rules) = of_primary::<Acl>(walk).cloned() {
-        let is_noted_there =
-            |rule: &Acl| walk.there.iter().any(|side| side.notes.contains(&rule.clone().note()));
-        rules.retain(|rule, ()| is_copied(&round.image, &round.link, rule) || is_noted_there(rule));
+        let is_noted_remotely =
+            |rule: &Acl| walk.remote.iter().any(|side| side.notes.contains(&rule.clone().note()));
+        rules.retain(|rule, ()| is_copied(&round.image, &round.link, rule) || is_noted_remotely(rule));
         return reconcile(walk, &rules).await;
     }
     if !walk.follows() {
@@ -58,7 +58,7 @@ pub(super) async fn visit_rules(walk: &Walk<'_>) -> Differing {
         rules.usable.retain(|rule| !rules.denials.iter().any(|denial| is_limited_by(rule, denial)));
     }
     rules.usable.extend(
-        walk.here.rules.keys().filter(|rule| is_move && has_moved(&after, &round.link, rule)).cloned(),
+        walk.local.rules.keys().filter(|rule| is_move && has_moved(&after, &round.link, rule)).cloned(),
     );
     let wanted: BTreeMap<Acl, ()> = rules.usable.into_iter().map(|rule| (rule, ())).collect();
     let differing = reconcile(walk, &wanted).await?;
@@ -77,7 +77,7 @@ pub(super) async fn visit_rules(walk: &Walk<'_>) -> Differing {
     )))
 }
 
-pub(super) async fn visit_quotas(walk: &Walk<'_>) -> Differing {
+pub(super) async fn visit_quotas(walk: &Walk<'_>) -> DifferingNames {
     if let Some(quotas) = of_primary::<QuotaEntity>(walk) {
         return reconcile(walk, quotas).await;
     }
@@ -92,7 +92,7 @@ pub(super) async fn visit_quotas(walk: &Walk<'_>) -> Differing {
     }
 }
 
-pub(super) async fn visit_users(walk: &Walk<'_>) -> Differing {
+pub(super) async fn visit_users(walk: &Walk<'_>) -> DifferingNames {
     if let Some(users) = of_primary::<Arc<str>>(walk) {
         return reconcile(walk, users).await;
     }
@@ -112,16 +112,16 @@ pub(super) async fn visit_users(walk: &Walk<'_>) -> Differing {
 /// The items of a mirror's primary, if the walk has them and needs them.
 fn of_primary<'a, K: Item>(walk: &'a Walk<'_>) -> Option<&'a BTreeMap<K, K::Value>> {
     match walk.mirror() {
-        Some(_) => (walk.task == Task::Compare).then(|| K::all(&walk.here)),
-        None => walk.there.as_ref().filter(|_| walk.follows()).map(K::all),
+        Some(_) => (walk.mode == WalkMode::Compare).then(|| K::all(&walk.local)),
+        None => walk.remote.as_ref().filter(|_| walk.follows()).map(K::all),
     }
 }
 
 /// Compares the copying side with the items that it should have, and changes it if that is the task.
-async fn reconcile<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> Differing {
+async fn reconcile<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> DifferingNames {
     let round = &walk.round;
     let (differing, entries) = plan(walk, wanted);
-    if walk.task == Task::Compare {
+    if walk.mode == WalkMode::Compare {
         return Ok(differing);
     }
     for changes in entries {
@@ -139,10 +139,10 @@ async fn reconcile<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> 
 
 /// Returns the names of the items that differ, and the changes for each Raft entry.
 fn plan<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> (Vec<String>, Vec<Vec<LinkChange>>) {
-    let copy = walk.mirror().unwrap_or(&walk.here);
+    let copy = walk.mirror().unwrap_or(&walk.local);
     let present = K::all(copy);
     let mut noted: BTreeSet<K> = copy.notes.iter().filter_map(K::of_note).cloned().collect();
-    let of_both = walk.there.iter().chain([&walk.here]).flat_map(|side| &side.notes).filter_map(K::of_note);
+    let of_both = walk.remote.iter().chain([&walk.local]).flat_map(|side| &side.notes).filter_map(K::of_note);
     noted.extend(
         of_both.filter(|key| present.get(key).is_some_and(|own| wanted.get(key) != Some(own))).cloned(),
     );
@@ -197,7 +197,7 @@ impl Item for Acl {
         self.to_string()
     }
 
-    fn all(side: &Side) -> &BTreeMap<Self, ()> {
+    fn all(side: &ClusterState) -> &BTreeMap<Self, ()> {
         &side.rules
     }
 
@@ -235,7 +235,7 @@ impl Item for QuotaEntity {
             .join(", ")
     }
 
-    fn all(side: &Side) -> &BTreeMap<Self, QuotaValues> {
+    fn all(side: &ClusterState) -> &BTreeMap<Self, QuotaValues> {
         &side.quotas
     }
 
@@ -265,7 +265,7 @@ impl Item for Arc<str> {
         self.to_string()
     }
 
-    fn all(side: &Side) -> &BTreeMap<Self, UserCredentials> {
+    fn all(side: &ClusterState) -> &BTreeMap<Self, UserCredentials> {
         &side.users
     }
 

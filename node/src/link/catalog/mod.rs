@@ -1,24 +1,24 @@
 //! Follows the other cluster's state, apart from records and offsets. Raft's leader does that in rounds.
 //! `strandline_core::link::catalog` makes the decisions.
 //!
-//! * `topics`: creates, grows, marks and deletes topics; `deleted`: topics that were deleted while open
+//! * `topics`: creates, grows, marks and deletes topics; `deleted_topics`: topics that were deleted while open
 //! * `excluded`: open topics that leave a mirror's link
-//! * `deletes`: holds deletions there during the first pass of compacted topics
+//! * `hold_deletes`: holds remote deletions during the first pass of compacted topics
 //! * `walk`: copies or compares the other kinds of state, which are in `settings`, `schemas` and `access`
 //! * [`describe`]: the requests that read all this; [`tags`], [`peer`]: their additions between Strandline clusters
 //!
 //! A round reads the image before it asks the other cluster, and its commands name that image. So a node that has lost
 //! its leadership, or a slow round, cannot undo a newer change of a topic's state.
 //!
-//! A paused link reads nothing there. After its first round with a new topic filter, the link is marked as listed.
-//! Until then topics may be missing, so the status gives no time behind, and `status --wait` and a cutover of all
-//! topics wait.
+//! A paused link reads nothing from the remote cluster. After its first round with a new topic filter, the link is
+//! marked as listed. Until then topics may be missing, so the status gives no time behind, and `status --wait` and a
+//! cutover of all topics wait.
 
 mod access;
-mod deleted;
-mod deletes;
+mod deleted_topics;
 pub mod describe;
 mod excluded;
+mod hold_deletes;
 pub mod peer;
 mod schemas;
 mod settings;
@@ -26,7 +26,7 @@ pub mod tags;
 mod topics;
 mod walk;
 
-pub use deleted::revive;
+pub use deleted_topics::revive;
 pub use schemas::SchemaGate;
 pub use strandline_core::link::catalog::selects;
 pub use topics::replicas_of;
@@ -44,9 +44,9 @@ use strandline_metadata::links::{Link, LinkChange, LinkRejection};
 use strandline_metadata::version::FOLLOW_LINK_SINCE;
 use strandline_metadata::{Command, Image, Rejection, Response};
 use tokio::time::{Instant, sleep, timeout};
-use walk::{Task, Walk};
+use walk::{Walk, WalkMode};
 
-/// Interval between looks at the topics there.
+/// Interval between looks at the remote topics.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between looks at settings, rules, quotas, users and schemas.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Most names in a message.
 const NAMES_MAX: usize = 5;
 
-/// The keys of the catalog's problems on the board, apart from the names of the kinds of state.
+/// The keys of the catalog's problems in the tracker, apart from the names of the kinds of state.
 const PROBLEMS: [&str; 8] = [
     "catalog",
     "new topics",
@@ -99,7 +99,7 @@ impl Failure {
     }
 }
 
-/// One look at the other cluster.
+/// One round of reading and following the remote cluster.
 struct Round<'a> {
     links: &'a Links,
     context: &'a Context,
@@ -151,45 +151,45 @@ impl<'a> Round<'a> {
             Err(Failure::Lasting(text)) => Some(text),
             Err(failure) => Some(format!("{part} cannot be followed: {failure}")),
         };
-        self.links.board.set_problem(name, part, problem);
+        self.links.tracker.set_problem(name, part, problem);
     }
 }
 
 /// The state that a node keeps between rounds while it leads.
 #[derive(Default)]
-struct Memory {
+struct RoundState {
     /// Time of the last thorough round, and the Raft index of the last change of the link or its topics before it.
     thorough: Option<(Instant, u64)>,
     failing_since: Option<Instant>,
     /// Topics were last found open on both of two Strandline clusters.
     is_split: bool,
-    missing: topics::Missing,
-    passes: deletes::Passes,
+    missing: topics::MissingTopics,
+    passes: hold_deletes::Passes,
 }
 
 /// Follows the other cluster of one link whenever this node leads the metadata.
 pub async fn run(links: Arc<Links>, name: Arc<str>) {
-    let mut memory = None::<Memory>;
+    let mut round_state = None::<RoundState>;
     loop {
         let context = &links.context;
         let mut changes = links.changes();
         let led = context.image().links.get(&name).cloned().filter(|_| context.raft.is_leader());
         match led {
             Some(link) if !link.paused => {
-                Box::pin(round(&links, &name, memory.get_or_insert_default())).await
+                Box::pin(round(&links, &name, round_state.get_or_insert_default())).await
             }
             resting => {
-                if memory.take().is_some() {
+                if round_state.take().is_some() {
                     let keys = StateKind::ALL.iter().map(|kind| kind.name()).chain(PROBLEMS);
-                    keys.for_each(|key| links.board.set_problem(&name, key, None));
+                    keys.for_each(|key| links.tracker.set_problem(&name, key, None));
                 }
                 // `finish` waits for this, also in a paused link.
                 if let Some(link) = resting.filter(|link| !link.hold_deletes) {
-                    Box::pin(deletes::release_all(&links, &link)).await;
+                    Box::pin(hold_deletes::release_all(&links, &link)).await;
                 }
             }
         }
-        if memory.as_ref().is_some_and(|memory| memory.is_split) {
+        if round_state.as_ref().is_some_and(|round_state| round_state.is_split) {
             // A rejoin changes the topics on both sides, and the problem should end with it.
             let _ = timeout(ROUND_INTERVAL, changes.changed()).await;
         } else {
@@ -198,22 +198,22 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
     }
 }
 
-async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
+async fn round(links: &Links, name: &Arc<str>, round_state: &mut RoundState) {
     let Ok(round) = Round::begin(links, name).await else { return };
-    let there = match round.remote.metadata(None).await {
-        Ok(there) => there,
+    let remote_metadata = match round.remote.metadata(None).await {
+        Ok(remote_metadata) => remote_metadata,
         Err(error) => {
-            let since = *memory.failing_since.get_or_insert_with(Instant::now);
+            let since = *round_state.failing_since.get_or_insert_with(Instant::now);
             if !error.is_transient() || since.elapsed() >= PATIENCE {
-                links.board.set_problem(name, "catalog", Some(error.to_string()));
+                links.tracker.set_problem(name, "catalog", Some(error.to_string()));
             }
-            return memory.missing.clear();
+            return round_state.missing.clear();
         }
     };
-    memory.failing_since = None;
-    round.report("catalog", topics::follow(&round, &there, &mut memory.missing).await);
-    round.report("deleted topics", deleted::forget(&round, &there).await);
-    let joined = topics::join(&round, &there).await;
+    round_state.failing_since = None;
+    round.report("catalog", topics::follow(&round, &remote_metadata, &mut round_state.missing).await);
+    round.report("deleted topics", deleted_topics::forget(&round, &remote_metadata).await);
+    let joined = topics::join(&round, &remote_metadata).await;
     let is_listed =
         !joined.as_ref().is_err_and(|failure| failure.is_passing() || matches!(failure, Failure::There(_)));
     round.report("new topics", joined);
@@ -227,21 +227,26 @@ async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
     // After new topics or a change of direction, the next round is a thorough one.
     let changed = round.topics().map(|(_, linked)| linked.changed).fold(round.link.changed, u64::max);
     let is_thorough =
-        memory.thorough.is_none_or(|(at, seen)| at.elapsed() >= THOROUGH_INTERVAL || seen != changed);
-    if is_thorough && follow_state(&round, &there, &mut memory.passes).await {
-        memory.thorough = Some((Instant::now(), changed));
+        round_state.thorough.is_none_or(|(at, seen)| at.elapsed() >= THOROUGH_INTERVAL || seen != changed);
+    if is_thorough && follow_state(&round, &remote_metadata, &mut round_state.passes).await {
+        round_state.thorough = Some((Instant::now(), changed));
     }
-    if is_thorough || memory.is_split {
-        let checked = topics::check_one_origin(&round, &there).await;
-        memory.is_split =
-            checked.as_ref().is_err_and(|failure| memory.is_split || matches!(failure, Failure::Lasting(_)));
+    if is_thorough || round_state.is_split {
+        let checked = topics::check_one_origin(&round, &remote_metadata).await;
+        round_state.is_split = checked
+            .as_ref()
+            .is_err_and(|failure| round_state.is_split || matches!(failure, Failure::Lasting(_)));
         round.report("directions", checked);
     }
 }
 
 /// Copies each kind of state. Returns `false` if the next round should try again.
-async fn follow_state(round: &Round<'_>, there: &Metadata, passes: &mut deletes::Passes) -> bool {
-    let mut walk = match Walk::begin(round.links, &round.link.name, Task::Copy, &[]).await {
+async fn follow_state(
+    round: &Round<'_>,
+    remote_metadata: &Metadata,
+    passes: &mut hold_deletes::Passes,
+) -> bool {
+    let mut walk = match Walk::begin(round.links, &round.link.name, WalkMode::Copy, &[]).await {
         Ok(walk) => walk,
         Err(failure) => {
             round.report(STATE, Err(failure));
@@ -254,15 +259,15 @@ async fn follow_state(round: &Round<'_>, there: &Metadata, passes: &mut deletes:
         round.report(part, outcome);
     };
     // A cluster without copies has the same role for a moment in each switch, and "directions" shows a promotion.
-    report(STATE, if walk.here.copies > 0 { walk.check_roles() } else { Ok(()) });
+    report(STATE, if walk.local.copies > 0 { walk.check_roles() } else { Ok(()) });
     for kind in StateKind::ALL {
         report(kind.name(), walk.visit(*kind).await.map(drop));
     }
     if let Some(settings) = &walk.settings {
-        report("deletions", deletes::watch(&walk.round, settings, passes).await);
+        report("deletions", hold_deletes::watch(&walk.round, settings, passes).await);
     }
     report("excluded topics", excluded::release(&walk.round).await);
-    report("closed topics", deleted::close(&walk, there).await);
+    report("closed topics", deleted_topics::close(&walk, remote_metadata).await);
     is_done
 }
 

@@ -1,8 +1,8 @@
-//! The state that Kafka's protocol has no request for. A Strandline cluster asks for it in a tagged field of an empty
-//! DescribeConfigs request. The response comes from a linearizable read, and needs Alter on the cluster.
+//! Exchange of the state for which Kafka's protocol has no request. A Strandline cluster asks for it in a tagged field
+//! of an empty DescribeConfigs request. The response comes from a linearizable read, and needs Alter on the cluster.
 //!
-//! Questions and answers are postcard, and clusters of several releases exchange them: add a question, and change none.
-//! A node leaves an unknown question unanswered.
+//! Requests and responses are postcard, and clusters of several releases exchange them: add a request, and change none.
+//! A node does not respond to an unknown request.
 
 use super::describe::is_usable;
 use super::tags::STATE_TAG;
@@ -24,24 +24,24 @@ use strandline_record::TopicPartition;
 
 /// A response with texts of schemas ends with the one that passes this size.
 const TEXT_BYTES_MAX: usize = 4 << 20;
-/// Most schemas in one question.
+/// Most schemas in one request.
 pub(super) const TEXTS_MAX: usize = 1000;
-/// Longest question: that many schemas in contexts with the longest name.
-const QUESTION_BYTES_MAX: usize = 2 << 20;
+/// Longest request: that many schemas in contexts with the longest name.
+const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Number of partitions and open ranges after which a page of progress ends.
 const PAGE_RANGES: usize = 10_000;
 
 #[derive(Serialize, Deserialize)]
-pub(in crate::link) enum Question {
-    /// Answered with a [`Side`]. Its users, rules and quotas are empty without `with_access`.
+pub(in crate::link) enum PeerRequest {
+    /// The response is a [`ClusterState`]. Its users, rules and quotas are empty without `with_access`.
     Side { with_access: bool },
-    /// Answered with the registry, whose schemas have empty texts.
+    /// The response has the registry, whose schemas have empty texts.
     Registry,
-    /// Answered with the texts of the first few of these schemas. The list ends before one that has changed.
+    /// The response has the texts of the first few of these schemas. The list ends before one that has changed.
     Texts(Vec<(SchemaKey, Digest)>),
-    /// Answered with those of these topics that the link to the asker neither has nor selects.
+    /// The response names those of these topics that the link to the asker neither has nor selects.
     Unwanted(Vec<String>),
-    /// Answered with a [`QueuesPage`] about all share groups, or `only` one.
+    /// The response is a [`QueuesPage`] about all share groups, or `only` one.
     Queues { only: Option<Arc<str>>, after: Option<(Arc<str>, TopicPartition)> },
 }
 
@@ -98,7 +98,7 @@ impl QueuesPage {
 
 /// One cluster's side of a link, from a single image.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Side {
+pub(super) struct ClusterState {
     /// The node that has this image.
     pub node: i32,
     pub role: Option<LinkRole>,
@@ -110,18 +110,18 @@ pub(super) struct Side {
     pub users: BTreeMap<Arc<str>, UserCredentials>,
 }
 
-impl Side {
+impl ClusterState {
     pub fn of(image: &Image, link: &str, with_access: bool) -> Self {
         let is_shared = |note: &&LinkNote| match note {
             LinkNote::Rule(_) | LinkNote::Quota(_) | LinkNote::User(_) => with_access,
             LinkNote::Context(_) | LinkNote::SkippedIds { .. } | LinkNote::DeletedHere { .. } => true,
             _ => false,
         };
-        let mut side = Side {
+        let mut side = ClusterState {
             role: image.links.role(link),
             copies: image.links.count_copies(link),
             notes: image.links.notes_of(link).filter(is_shared).cloned().collect(),
-            ..Side::default()
+            ..ClusterState::default()
         };
         if with_access {
             let users = image.users.iter().filter(|(name, _)| !is_reserved(name));
@@ -136,12 +136,12 @@ impl Side {
     }
 }
 
-/// Asks the other cluster. Returns `None` if its release does not know the question.
+/// Asks the other cluster. Returns `None` if its release does not know the request.
 pub(super) async fn ask<A: DeserializeOwned>(
     round: &Round<'_>,
-    question: Question,
+    peer_request: PeerRequest,
 ) -> Result<Option<A>, Failure> {
-    let Some(response) = exchange(&round.image, &round.remote, question).await? else { return Ok(None) };
+    let Some(response) = exchange(&round.image, &round.remote, peer_request).await? else { return Ok(None) };
     let response = postcard::from_bytes(&response);
     response
         .map(Some)
@@ -152,29 +152,29 @@ pub(super) async fn ask<A: DeserializeOwned>(
 pub(in crate::link) async fn exchange(
     image: &Image,
     remote: &Remote,
-    question: Question,
+    peer_request: PeerRequest,
 ) -> Result<Option<Bytes>, RemoteError> {
     let asker = image.cluster_id.map(|id| id.to_string()).unwrap_or_default();
-    let question = postcard::to_stdvec(&(asker, question)).expect("a question can be encoded");
-    let request = DescribeConfigsRequest::default().with_unknown_tagged_field(STATE_TAG, question.into());
+    let peer_request = postcard::to_stdvec(&(asker, peer_request)).expect("a question can be encoded");
+    let request = DescribeConfigsRequest::default().with_unknown_tagged_field(STATE_TAG, peer_request.into());
     let mut response = remote.call(Target::Any, 4..=4, &request).await?;
     let code = response.results.first().map_or(0, |result| result.error_code);
-    // A node that is cut off from its majority must not get the next question too.
+    // A node that is cut off from its majority must not get the next request too.
     RemoteError::check(code).inspect_err(|_| remote.forget(Target::Any))?;
     Ok(response.unknown_tagged_fields.remove(&STATE_TAG))
 }
 
-/// Answers another cluster's question at the node with this id.
-pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
-    let question = Some(question).filter(|question| question.len() <= QUESTION_BYTES_MAX)?;
-    let (asker, question): (&str, Question) = postcard::from_bytes(question).ok()?;
+/// Responds to another cluster's request at the node with this id.
+pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
+    let peer_request = Some(peer_request).filter(|peer_request| peer_request.len() <= REQUEST_BYTES_MAX)?;
+    let (asker, peer_request): (&str, PeerRequest) = postcard::from_bytes(peer_request).ok()?;
     let link = image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
-    let response = match question {
-        Question::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
-        Question::Side { with_access } => {
-            postcard::to_stdvec(&Side { node, ..Side::of(image, link, with_access) })
+    let response = match peer_request {
+        PeerRequest::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
+        PeerRequest::Side { with_access } => {
+            postcard::to_stdvec(&ClusterState { node, ..ClusterState::of(image, link, with_access) })
         }
-        Question::Unwanted(mut names) => {
+        PeerRequest::Unwanted(mut names) => {
             let link = image.links.iter().find(|link| *link.cluster_id == *asker)?;
             names.retain(|name| {
                 let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
@@ -182,7 +182,7 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
             });
             postcard::to_stdvec(&names)
         }
-        Question::Registry => {
+        PeerRequest::Registry => {
             let registry = &image.registry;
             let text = Arc::<[u8]>::default();
             let without_text = |schema: &StoredSchema| StoredSchema { text: text.clone(), ..schema.clone() };
@@ -191,7 +191,7 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
             // The encoding of a `Registry`, without building its indexes.
             postcard::to_stdvec(&(schemas, registry.subjects(), registry.contexts()))
         }
-        Question::Texts(wanted) => {
+        PeerRequest::Texts(wanted) => {
             let mut bytes = 0;
             let texts = wanted.iter().take(TEXTS_MAX).map_while(|(key, digest)| {
                 let schema = image.registry.schemas().get(key);

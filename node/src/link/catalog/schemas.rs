@@ -10,8 +10,8 @@
 //! producers remember ids. So a promotion skips 10 000 ids in each context: such an id is unknown, and never means
 //! another schema.
 
-use super::peer::{self, Question, TEXTS_MAX};
-use super::walk::{Differing, Task, Walk};
+use super::peer::{self, PeerRequest, TEXTS_MAX};
+use super::walk::{DifferingNames, Walk, WalkMode};
 use super::{Failure, Round, some_of};
 use crate::error::ServeError;
 use crate::link::Links;
@@ -27,16 +27,16 @@ use strandline_metadata::version::MIRRORED_SCHEMAS_SINCE;
 /// A command ends with the step that passes this size.
 const COMMAND_BYTES: usize = 1 << 20;
 
-pub(super) async fn visit(walk: &Walk<'_>) -> Differing {
-    let Some(there) = &walk.there else { return Ok(Vec::new()) };
+pub(super) async fn visit(walk: &Walk<'_>) -> DifferingNames {
+    let Some(remote) = &walk.remote else { return Ok(Vec::new()) };
     let round = &walk.round;
     let image = &*walk.round.image;
     let follows = walk.follows();
     let can_copy = image.metadata_version >= MIRRORED_SCHEMAS_SINCE;
-    if !follows && walk.task != Task::Compare {
-        // With these notes, the registry here is read-only from the moment in which the roles are swapped.
+    if !follows && walk.mode != WalkMode::Compare {
+        // With these notes, the local registry is read-only from the moment in which the roles are swapped.
         let new =
-            there.notes.difference(&walk.here.notes).filter(|note| matches!(note, LinkNote::Context(_)));
+            remote.notes.difference(&walk.local.notes).filter(|note| matches!(note, LinkNote::Context(_)));
         let add: Vec<_> = new.take(MAX_LINK_CHANGES).cloned().collect();
         if can_copy && !add.is_empty() {
             round.follow(vec![LinkChange::Notes { add, remove: Vec::new() }]).await?;
@@ -46,7 +46,7 @@ pub(super) async fn visit(walk: &Walk<'_>) -> Differing {
     if !follows && walk.mirror().is_none() {
         return Ok(Vec::new());
     }
-    let registry: Registry = peer::ask(round, Question::Registry).await?.ok_or_else(changed)?;
+    let registry: Registry = peer::ask(round, PeerRequest::Registry).await?.ok_or_else(changed)?;
     let invalid = |why: String| format!("the other cluster's registry is not valid: {}", why.escape_debug());
     registry.check(u64::MAX).map_err(|why| Failure::Lasting(invalid(why)))?;
     if follows && !can_copy {
@@ -60,18 +60,18 @@ pub(super) async fn visit(walk: &Walk<'_>) -> Differing {
             Ok(Vec::new())
         };
     }
-    let here = RegistrySide { registry: &image.registry, notes: &walk.here.notes };
-    let there = RegistrySide { registry: &registry, notes: &there.notes };
+    let local = RegistrySide { registry: &image.registry, notes: &walk.local.notes };
+    let remote = RegistrySide { registry: &registry, notes: &remote.notes };
     let is_taken = |note: &LinkNote| {
         let mut noting = image.links.iter().filter(|link| image.links.has_note(&link.name, note));
         noting.any(|link| image.links.role(&link.name) == Some(LinkRole::Mirror))
     };
-    let planned = if follows { plan(there, here, &is_taken) } else { plan(here, there, &|_| false) };
+    let planned = if follows { plan(remote, local, &is_taken) } else { plan(local, remote, &|_| false) };
     // Reserving a context that the primary has never used makes no difference to a client.
     let primary = if follows { &registry } else { &image.registry };
     let matters = |step: &&SchemaStep| !matches!(step, SchemaStep::Context { name, .. } if !primary.contexts().contains_key(name));
     let differing: Vec<String> = planned.steps.iter().filter(matters).map(describe).collect();
-    if walk.task != Task::Compare {
+    if walk.mode != WalkMode::Compare {
         for steps in planned.steps.chunks(TEXTS_MAX) {
             apply(round, steps.to_vec()).await?;
         }
@@ -101,9 +101,9 @@ async fn apply(round: &Round<'_>, mut steps: Vec<SchemaStep>) -> Result<(), Fail
         }
     }
     while !lacking.is_empty() {
-        let question =
-            Question::Texts(lacking.iter().map(|(key, schema)| (key.clone(), schema.digest)).collect());
-        let texts: Vec<Arc<[u8]>> = peer::ask(round, question).await?.unwrap_or_default();
+        let peer_request =
+            PeerRequest::Texts(lacking.iter().map(|(key, schema)| (key.clone(), schema.digest)).collect());
+        let texts: Vec<Arc<[u8]>> = peer::ask(round, peer_request).await?.unwrap_or_default();
         if texts.is_empty() || texts.len() > lacking.len() {
             return Err(changed());
         }
@@ -131,10 +131,11 @@ fn changed() -> Failure {
     ServeError::ClusterNotReady("the other cluster's registry changed while it was read".to_owned()).into()
 }
 
-/// Holds fetched records back until their schemas are here, so that a promoted mirror can decode all that it has.
+/// Holds fetched records back until their schemas have been copied, so that a promoted mirror can decode all that it
+/// has.
 #[derive(Default)]
 pub struct SchemaGate {
-    /// The mark of the registry there, and the version of the link, before the last copy.
+    /// The mark of the remote registry, and the version of the link, before the last copy.
     copied: tokio::sync::Mutex<Option<(Vec<u8>, u64)>>,
 }
 
@@ -153,7 +154,7 @@ impl SchemaGate {
             if *copied == current {
                 return Ok(());
             }
-            let outcome = async { visit(&Walk::begin(links, link, Task::CopySchemas, &[]).await?).await };
+            let outcome = async { visit(&Walk::begin(links, link, WalkMode::CopySchemas, &[]).await?).await };
             if let Some(failure) = outcome.await.err().filter(Failure::is_passing) {
                 return Err(RemoteError::unreachable("the schemas of the other cluster", failure));
             }

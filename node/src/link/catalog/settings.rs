@@ -12,7 +12,7 @@ use strandline_metadata::{Command, Rejection, Topic};
 
 pub(super) async fn visit(walk: &mut Walk<'_>) -> DifferingNames {
     let round = &walk.round;
-    let compares = walk.task == WalkMode::Compare;
+    let compares = walk.mode == WalkMode::Compare;
     let image = &*round.image;
     let defaults = &round.context.topic_defaults(&round.image);
     let remote_metadata = round.remote.metadata(None).await?;

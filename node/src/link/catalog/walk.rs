@@ -2,7 +2,7 @@
 //! compares them and applies the result, so a comparison cannot disagree with the copy. Any node may do this.
 
 use super::describe::DescribedTopics;
-use super::peer::{self, Question, Side};
+use super::peer::{self, ClusterState, PeerRequest};
 use super::{Failure, Round, access, schemas, settings, some_of};
 use crate::error::ServeError;
 use crate::link::Links;
@@ -16,14 +16,14 @@ use strandline_metadata::version::LINK_ROLES_SINCE;
 
 /// Time for the last copy before a topic opens. Below the SDK's time-out for a request.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(8);
-/// Time for which the last step of a switch waits for the role there. A later round makes up for a failure.
+/// Time for which the last step of a switch waits for the remote role. A later round makes up for a failure.
 const GIVE_WAY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The names of the items that the copying side lacks, or has otherwise.
-pub(super) type Differing = Result<Vec<String>, Failure>;
+pub(super) type DifferingNames = Result<Vec<String>, Failure>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Task {
+pub(super) enum WalkMode {
     /// Change this cluster where it follows the other one.
     Copy,
     /// The same, for schemas only.
@@ -35,19 +35,19 @@ pub(super) enum Task {
 /// One pass over the kinds.
 pub(super) struct Walk<'a> {
     pub round: Round<'a>,
-    pub task: Task,
+    pub mode: WalkMode,
     /// Limits the state of topics to these; empty: all.
     pub topics: &'a [String],
-    pub here: Side,
+    pub local: ClusterState,
     /// `None` for Kafka, and for a release that stores no roles.
-    pub there: Option<Side>,
-    /// The settings there, once they have been read.
+    pub remote: Option<ClusterState>,
+    /// The remote settings, once they have been read.
     pub settings: Option<DescribedTopics>,
 }
 
 impl<'a> Walk<'a> {
     /// Copies or compares one kind.
-    pub fn visit(&mut self, kind: StateKind) -> BoxFuture<'_, Differing> {
+    pub fn visit(&mut self, kind: StateKind) -> BoxFuture<'_, DifferingNames> {
         Box::pin(async move {
             match kind {
                 StateKind::TopicSettings => settings::visit(self).await,
@@ -61,8 +61,8 @@ impl<'a> Walk<'a> {
                 // `link::groups::queues` copies and compares both, because settings follow where a group
                 // runs.
                 StateKind::GroupSettings | StateKind::ShareProgress => Ok(Vec::new()),
-                // They describe the other cluster's machines, and its defaults must not change the topics that were
-                // here before. A default that keeps more records becomes a setting of each copy (`settings`).
+                // They describe the other cluster's machines, and its defaults must not change the local topics that
+                // existed before. A default that keeps more records becomes a setting of each copy (`settings`).
                 StateKind::NodeSettings => Ok(Vec::new()),
             }
         })
@@ -72,24 +72,24 @@ impl<'a> Walk<'a> {
     pub fn begin(
         links: &'a Links,
         link: &'a str,
-        task: Task,
+        mode: WalkMode,
         topics: &'a [String],
     ) -> BoxFuture<'a, Result<Self, Failure>> {
         Box::pin(async move {
-            let with_access = task != Task::CopySchemas;
+            let with_access = mode != WalkMode::CopySchemas;
             for _ in 0..2 {
                 let round = Round::begin(links, link).await?;
-                let there: Option<Side> = match round.link.kind {
+                let remote: Option<ClusterState> = match round.link.kind {
                     LinkKind::Kafka => None,
-                    LinkKind::Strandline => peer::ask(&round, Question::Side { with_access }).await?,
+                    LinkKind::Strandline => peer::ask(&round, PeerRequest::Side { with_access }).await?,
                 };
                 let image = &round.image;
-                let may_store = task != Task::Compare && image.metadata_version >= LINK_ROLES_SINCE;
+                let may_store = mode != WalkMode::Compare && image.metadata_version >= LINK_ROLES_SINCE;
                 let role =
-                    settled_role(&image.links, link, there.as_ref().map(|side| (side.role, side.copies)));
+                    settled_role(&image.links, link, remote.as_ref().map(|side| (side.role, side.copies)));
                 let Some(role) = role.filter(|_| may_store && role != image.links.stored_role(link)) else {
-                    let here = Side::of(image, link, with_access);
-                    return Ok(Walk { round, task, topics, here, there, settings: None });
+                    let local = ClusterState::of(image, link, with_access);
+                    return Ok(Walk { round, mode, topics, local, remote, settings: None });
                 };
                 round.follow(vec![LinkChange::Role(role)]).await?;
                 tracing::info!(link, ?role, "stored the role of this cluster");
@@ -98,20 +98,21 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Whether users, rules, quotas and schemas come from there.
+    /// Whether users, rules, quotas and schemas come from the remote cluster.
     pub fn follows(&self) -> bool {
         follows_access(&self.round.image, &self.round.link) && self.check_roles().is_ok()
     }
 
     /// The other side, if it is the mirror of this cluster.
-    pub fn mirror(&self) -> Option<&Side> {
+    pub fn mirror(&self) -> Option<&ClusterState> {
         let roles = (Some(LinkRole::Primary), Some(LinkRole::Mirror));
-        self.there.as_ref().filter(|there| (self.here.role, there.role) == roles)
+        self.remote.as_ref().filter(|remote| (self.local.role, remote.role) == roles)
     }
 
     /// Checks that the clusters do not have the same role.
     pub fn check_roles(&self) -> Result<(), Failure> {
-        if self.here.role.is_none() || self.here.role != self.there.as_ref().and_then(|there| there.role) {
+        if self.local.role.is_none() || self.local.role != self.remote.as_ref().and_then(|remote| remote.role)
+        {
             return Ok(());
         }
         Err(Failure::Lasting(
@@ -125,14 +126,15 @@ impl<'a> Walk<'a> {
 /// Copies every change that the other cluster has acknowledged so far. Call it before these topics open: afterwards
 /// such a change would be lost, and a former primary would undo it too.
 ///
-/// A lasting obstacle does not hold up a move from Kafka, which may lack rights there. The status shows it.
+/// A lasting obstacle does not hold up a move from Kafka, for which the link's user may lack permissions. The status
+/// shows it.
 pub fn hand_over<'a>(
     links: &'a Links,
     link: &'a Link,
     topics: &'a [String],
 ) -> BoxFuture<'a, Result<(), String>> {
     let copy = async move {
-        let begun = Walk::begin(links, &link.name, Task::Copy, topics).await;
+        let begun = Walk::begin(links, &link.name, WalkMode::Copy, topics).await;
         let mut walk = begun.map_err(|failure| failure.to_string())?;
         let mut outcome = Ok(());
         for kind in StateKind::ALL {
@@ -157,8 +159,9 @@ pub fn hand_over<'a>(
 pub fn give_way<'a>(links: &'a Links, link: &'a str, seen: u64) -> BoxFuture<'a, ()> {
     let attempt = async move {
         let round = Round::begin(links, link).await?;
-        let there: Option<Side> = peer::ask(&round, Question::Side { with_access: false }).await?;
-        let roles = [round.image.links.stored_role(link), there.and_then(|side| side.role)];
+        let remote: Option<ClusterState> =
+            peer::ask(&round, PeerRequest::Side { with_access: false }).await?;
+        let roles = [round.image.links.stored_role(link), remote.and_then(|side| side.role)];
         if roles == [Some(LinkRole::Primary); 2] {
             round
                 .propose(Command::FollowLink {
@@ -200,7 +203,7 @@ async fn compare(
     link: &Link,
     topics: &[String],
 ) -> Result<Vec<(&'static str, String)>, Failure> {
-    let mut walk = Walk::begin(links, &link.name, Task::Compare, topics).await?;
+    let mut walk = Walk::begin(links, &link.name, WalkMode::Compare, topics).await?;
     // A switch gives the clusters their roles, so it must not wait for them.
     let is_switching = walk.round.topics().any(|(_, linked)| linked.state.is_turning());
     let roles = walk.check_roles().err().filter(|_| !is_switching);

@@ -29,9 +29,9 @@ impl Survey<'_> {
                 LinkKind::Strandline => ("the users", "Alter", true, self.users().await),
             },
         ];
-        for (what, right, is_needed, outcome) in parts {
+        for (what, permission, is_needed, outcome) in parts {
             let message = format!("the link's user may not read {what}");
-            let remedy = format!("grant it {right} on the other cluster");
+            let remedy = format!("grant it {permission} on the other cluster");
             match outcome {
                 Ok(()) | Err(RemoteError::Unsupported(_)) => {}
                 Err(error) if error.is_denied() && is_needed => {
@@ -47,7 +47,7 @@ impl Survey<'_> {
     /// Fills `by_broker` with the groups that would be copied.
     async fn groups(&mut self, by_broker: &mut BTreeMap<i32, Vec<String>>) -> Result<(), RemoteError> {
         let (remote, request) = (self.remote, &ListGroupsRequest::default());
-        let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
+        let brokers: Vec<i32> = self.remote_metadata.brokers.keys().copied().collect();
         let responses =
             futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
         let mut copied = BTreeSet::new();
@@ -110,17 +110,18 @@ impl Survey<'_> {
         let mut denied = self.remote.call(Target::Any, 4..=4, &request).await?.results;
         denied.retain(|result| describe::group_settings_of(result).is_err_and(|error| error.is_denied()));
         let denied = denied.iter().map(|result| format!("group {}", result.resource_name.escape_debug()));
-        self.lacks_right("DescribeConfigs", &Vec::from_iter(denied));
+        self.lacks_permission("DescribeConfigs", &Vec::from_iter(denied));
         Ok(())
     }
 
-    /// Names the topics and groups that clients may use there without a rule, and could not use here.
+    /// Names the topics and groups that clients may use on the remote cluster without a rule, and could not use on this
+    /// one.
     async fn judge_unruled(&mut self, rules: Option<&BTreeSet<Acl>>, groups: &BTreeMap<i32, Vec<String>>) {
         if !self.context.access.rules_apply() || self.context.config.allow_everyone_if_no_acl_found {
             return;
         }
         // Kafka hides the value, as it does with all settings of plug-ins.
-        if let Some(id) = self.there.brokers.keys().next().copied().filter(|_| rules.is_some())
+        if let Some(id) = self.remote_metadata.brokers.keys().next().copied().filter(|_| rules.is_some())
             && describe::broker(self.remote, id).await.is_ok_and(|it| it.get(ALLOW_EVERYONE) == Some("false"))
         {
             return;
@@ -217,7 +218,7 @@ impl Survey<'_> {
     }
 
     async fn logins(&mut self) -> Result<(), RemoteError> {
-        let Some(id) = self.there.brokers.keys().next().copied() else { return Ok(()) };
+        let Some(id) = self.remote_metadata.brokers.keys().next().copied() else { return Ok(()) };
         let broker = describe::broker(self.remote, id).await?;
         if self.link.kind == LinkKind::Kafka {
             self.judge_broker_values(&broker);

@@ -1,18 +1,18 @@
-//! Finds out what a link would copy, and what is in its way. Changes nothing on either side.
+//! Reports what a link would copy, and the obstacles to that. Changes nothing on either side.
 //!
 //! One node calls [`cluster`], every node calls [`node`], and [`add_nodes`] joins the results.
 //!
-//! * `topics`: sizes, settings and rights of topics, and names that exist here
+//! * `topics`: sizes, settings and permissions of topics, and names that exist locally
 //! * `access`: groups, rules, quotas, users and the brokers' logins
-//! * `rights`: the rights for groups, `--hold-deletes` and the way back
-//! * `values`: settings that will act differently here
+//! * `permissions`: the permissions for groups, `--hold-deletes` and reverse replication
+//! * `values`: settings that will act differently on this cluster
 
 mod access;
-mod rights;
+mod permissions;
 mod topics;
 mod values;
 
-pub use rights::Rights;
+pub use permissions::Permissions;
 
 use super::Links;
 use super::remote::{Metadata, Remote, RemoteError, Target};
@@ -55,7 +55,7 @@ struct Survey<'a> {
     image: Arc<Image>,
     link: &'a Link,
     remote: &'a Remote,
-    there: Metadata,
+    remote_metadata: Metadata,
     result: LinkCheck,
 }
 
@@ -69,7 +69,7 @@ impl Survey<'_> {
         self.result.findings.push(finding(false, kind, message.into(), remedy.into()));
     }
 
-    /// Adds an obstacle for a question that the other cluster has not answered.
+    /// Adds an obstacle for a request to which the other cluster has not responded.
     fn incomplete(&mut self, what: &str, why: impl std::fmt::Display) {
         self.obstacle("incomplete", format!("{what} could not be checked: {why}"), "run the check again");
     }
@@ -117,14 +117,14 @@ async fn reach(remote: &Remote, topics: Option<&[&str]>) -> Result<Metadata, Str
 pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
     let context = &*links.context;
     let remote = &links.remotes.unshared(link);
-    let there = match reach(remote, None).await {
-        Ok(there) => there,
+    let remote_metadata = match reach(remote, None).await {
+        Ok(remote_metadata) => remote_metadata,
         Err(unreachable) => return LinkCheck { unreachable, ..LinkCheck::default() },
     };
-    let cluster_id = there.cluster_id.clone();
-    let brokers = there.brokers.len() as u32;
+    let cluster_id = remote_metadata.cluster_id.clone();
+    let brokers = remote_metadata.brokers.len() as u32;
     let result = LinkCheck { cluster_id, brokers, ..LinkCheck::default() };
-    let mut survey = Survey { context, image: context.image(), link, remote, there, result };
+    let mut survey = Survey { context, image: context.image(), link, remote, remote_metadata, result };
     if timeout(SURVEY_TIMEOUT, Box::pin(survey.run())).await.is_err() {
         survey.incomplete(
             "some things",
@@ -137,15 +137,15 @@ pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
     result
 }
 
-/// Tries every broker there from this node, and reports the node's free space.
+/// Tries every remote broker from this node, and reports the node's free space.
 pub async fn node(links: &Links, link: &Link) -> LinkCheckNode {
     let context = &links.context;
     let remote = &links.remotes.unshared(link);
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     let unreachable = match reach(remote, Some(&[])).await {
         Err(why) => vec![why],
-        Ok(there) => {
-            let attempts = futures::stream::iter(there.brokers).map(|(id, address)| async move {
+        Ok(remote_metadata) => {
+            let attempts = futures::stream::iter(remote_metadata.brokers).map(|(id, address)| async move {
                 match tokio::time::timeout_at(deadline, remote.connect(id)).await {
                     Ok(connected) => connected.err().map(|error| format!("broker {id}: {error}")),
                     Err(_) => Some(format!("broker {id}: {address} has not responded in time")),
@@ -164,7 +164,7 @@ pub async fn node(links: &Links, link: &Link) -> LinkCheckNode {
 }
 
 /// Adds the results of the nodes, the space that each one needs, and the obstacles that follow. A node that has not
-/// answered should have the reason in `unreachable`.
+/// responded should have the reason in `unreachable`.
 pub fn add_nodes(check: &mut LinkCheck, image: &Image, mut nodes: Vec<LinkCheckNode>) {
     let count = nodes.len().max(1) as u64;
     let new = check.topics.iter().filter(|topic| image.topic_by_name(&topic.name).is_none());

@@ -1,4 +1,4 @@
-//! The topics that a link would copy: their sizes and settings, the rights on them, and names that exist here.
+//! The topics that a link would copy: their sizes and settings, the permissions on them, and names that exist locally.
 
 use super::{BROKERS_AT_ONCE, Survey};
 use crate::link::catalog::describe::{self, DescribedTopics};
@@ -30,7 +30,7 @@ impl Survey<'_> {
                 "check --topic and --exclude-topic, and that the link's user may describe the topics";
             return self.remark("no-topics", "the other cluster shows no topic to copy", remedy);
         }
-        if strandline_kafka::remote::is_redpanda(&self.there.cluster_id) {
+        if strandline_kafka::remote::is_redpanda(&self.remote_metadata.cluster_id) {
             let message = "reverse replication to Redpanda ends at a partition's first transaction or dropped duplicate here";
             self.remark("redpanda", message, "move the groups of such topics before their producers");
         }
@@ -47,7 +47,7 @@ impl Survey<'_> {
         if self.link.kind == LinkKind::Kafka {
             self.judge_topic_values(&described);
         }
-        if let Err(error) = self.judge_rights(&names, &compacted).await {
+        if let Err(error) = self.judge_permissions(&names, &compacted).await {
             self.incomplete("the permissions on topics", error);
         }
     }
@@ -55,14 +55,14 @@ impl Survey<'_> {
     /// Returns the topics that the link would copy, or does so already.
     fn select(&mut self) -> Vec<String> {
         let [mut names, mut taken, mut own, mut unnamed] = [const { Vec::<String>::new() }; 4];
-        for (name, topic) in &self.there.topics {
-            let here = self.image.topic_by_name(name);
-            let link = here.and_then(|here| self.image.links.of_topic(here.id));
-            let is_ours = link.is_some_and(|(link, _)| *link.cluster_id == *self.there.cluster_id);
+        for (name, topic) in &self.remote_metadata.topics {
+            let local_topic = self.image.topic_by_name(name);
+            let link = local_topic.and_then(|local_topic| self.image.links.of_topic(local_topic.id));
+            let is_ours = link.is_some_and(|(link, _)| *link.cluster_id == *self.remote_metadata.cluster_id);
             let is_selected = selects(self.link, name);
-            let is_taken = here.is_some() && !is_ours;
+            let is_taken = local_topic.is_some() && !is_ours;
             let is_left_out = self.link.topics.matches(name) && (is_taken || !is_selected);
-            match here {
+            match local_topic {
                 _ if is_left_out && is_on_every_cluster(name) => own.push(name.clone()),
                 _ if is_left_out && !is_selected && !topic.is_internal => {
                     unnamed.push(name.escape_debug().to_string())
@@ -96,9 +96,9 @@ impl Survey<'_> {
     /// is one of `compacted`, which are in order.
     async fn measure(&mut self, names: &[&str], compacted: &[&str]) {
         let remote = self.remote;
-        let there = &self.there;
+        let remote_metadata = &self.remote_metadata;
         let topics: Vec<_> =
-            names.iter().filter_map(|name| Some((*name, there.topics.get(*name)?))).collect();
+            names.iter().filter_map(|name| Some((*name, remote_metadata.topics.get(*name)?))).collect();
         let partitions =
             topics.iter().flat_map(|(name, topic)| (0..topic.partitions.len()).map(|i| (*name, i as i32)));
         let partitions: Vec<_> = partitions.collect();
@@ -108,7 +108,7 @@ impl Survey<'_> {
             Some(since) => remote.list_offsets(&partitions, since.max(0), Isolation::Uncommitted).await,
             None => starts.clone(),
         };
-        let sizes = sizes(remote, there.brokers.keys().copied().collect()).await;
+        let sizes = sizes(remote, remote_metadata.brokers.keys().copied().collect()).await;
 
         let mut offsets = starts.iter().zip(&ends).zip(&firsts);
         let mut offline = Vec::new();
@@ -168,14 +168,14 @@ impl Survey<'_> {
         }
     }
 
-    /// Names the topics whose replicas are unknown, and the copies that get fewer replicas than a new topic here.
+    /// Names the topics whose replicas are unknown, and the copies that get fewer replicas than a new local topic.
     fn judge_replicas(&mut self) {
         let default = self.config_in_force().default_replication_factor;
         let usual = default.min(self.image.counted_brokers().count() as u32);
         let mut untold = Vec::new();
         let mut fewer = Vec::new();
         for copy in &self.result.topics {
-            let Some(topic) = self.there.topics.get(&copy.name) else { continue };
+            let Some(topic) = self.remote_metadata.topics.get(&copy.name) else { continue };
             if topic.partitions.iter().all(|partition| partition.replicas.is_empty()) {
                 untold.push(copy.name.clone());
             } else if copy.replicas < usual {
@@ -239,8 +239,8 @@ impl Survey<'_> {
             let image = self.context.image();
             let wanted = settings.for_new_copy(&context.topic_defaults(&image), context.can_tier(&image));
             is_strandline &= described.place.is_some();
-            let is_tiered_here = strandline_metadata::configs::is_tiered(&wanted.configs);
-            tiered.extend((settings.is_tiered() && !is_tiered_here).then_some(name));
+            let is_tiered_locally = strandline_metadata::configs::is_tiered(&wanted.configs);
+            tiered.extend((settings.is_tiered() && !is_tiered_locally).then_some(name));
             // Twice the estimate, which knows nothing of the real network.
             let is_short = settings.delete_retention_ms().is_some_and(|ms| ms < pass_ms.saturating_mul(2));
             stale.extend((settings.is_compacted() && is_short && !self.link.hold_deletes).then_some(name));
@@ -255,7 +255,7 @@ impl Survey<'_> {
             let message = "the other cluster is not a Strandline cluster that knows links";
             self.obstacle("not-strandline", message, "upgrade it, or use `strandline migrate`");
         }
-        self.lacks_right("DescribeConfigs", &denied);
+        self.lacks_permission("DescribeConfigs", &denied);
         if !tiered.is_empty() {
             let message =
                 format!("these topics use tiered storage, but their copies would not: {}", some_of(&tiered));
@@ -299,15 +299,16 @@ impl Survey<'_> {
         }
     }
 
-    async fn judge_rights(&mut self, names: &[&str], compacted: &[&str]) -> Result<(), RemoteError> {
-        // A broker checks the right before it looks for the partition, so any broker will do and no record is read.
+    async fn judge_permissions(&mut self, names: &[&str], compacted: &[&str]) -> Result<(), RemoteError> {
+        // A broker checks the permission before it looks for the partition, so any broker will do and no record is
+        // read.
         let topics = names.iter().flat_map(|name| fetch(name, i32::MAX, 0).topics).collect();
         let request = FetchRequest::default().with_max_bytes(1).with_session_epoch(-1).with_topics(topics);
         let fetched = self.remote.call(Target::Any, 4..=12, &request).await?;
         let denied = fetched.responses.iter().filter(|topic| {
             topic.partitions.iter().any(|partition| partition.error_code == TopicAuthorizationFailed.code())
         });
-        self.lacks_right(
+        self.lacks_permission(
             "Read",
             &denied.map(|topic| topic.topic.escape_debug().to_string()).collect::<Vec<_>>(),
         );

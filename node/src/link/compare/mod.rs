@@ -9,8 +9,8 @@
 mod ends;
 mod topics;
 
+use super::control::status;
 use super::remote::{Metadata, Remote, RemoteError};
-use super::steer::status;
 use super::{Links, catalog, groups};
 use futures::future::{BoxFuture, join4};
 use std::collections::BTreeSet;
@@ -25,15 +25,15 @@ use tokio::time::timeout;
 /// Time for a comparison. Below the SDK's time-out for a request.
 const DEADLINE: Duration = Duration::from_secs(8);
 
-/// One look at the topics of both clusters.
-struct Sides<'a> {
+/// The topics of both clusters, listed for one comparison.
+struct TopicListings<'a> {
     links: &'a Links,
     image: &'a Image,
     link: &'a Link,
     remote: Arc<Remote>,
     /// Empty: all topics that the link selects.
     named: BTreeSet<&'a str>,
-    there: Metadata,
+    remote_metadata: Metadata,
 }
 
 /// Returns everything that one side lacks. With `named` topics, the other topics are left out.
@@ -45,12 +45,12 @@ pub fn lacks<'a>(
 ) -> BoxFuture<'a, Vec<LinkLack>> {
     Box::pin(async move {
         let of_topics = async {
-            let sides = Sides::list(links, image, link, named).await?;
-            let mut found = sides.left_out().await?;
-            found.extend(sides.only_here());
-            found.extend(sides.unequal_topics());
-            found.extend(sides.losses());
-            found.extend(sides.unequal_ends(links).await);
+            let listings = TopicListings::list(links, image, link, named).await?;
+            let mut found = listings.left_out().await?;
+            found.extend(listings.local_only());
+            found.extend(listings.unequal_topics());
+            found.extend(listings.losses());
+            found.extend(listings.unequal_ends(links).await);
             Ok::<_, RemoteError>(found)
         };
         let (of_topics, state, offsets, queues) = join4(
@@ -79,11 +79,10 @@ pub fn lacks<'a>(
         let queues = queues.map(|queues| queues.map_err(|error| error.to_string()));
         for (what, offsets) in [("the offsets of groups", offsets), ("the share groups", queues)] {
             match offsets {
-                Ok(Ok(offsets)) => found.extend(
-                    offsets
-                        .into_iter()
-                        .map(|(there, text)| LinkLack { there, ..passing(Kind::Offsets, "", text) }),
-                ),
+                Ok(Ok(offsets)) => found.extend(offsets.into_iter().map(|(is_remote, text)| LinkLack {
+                    there: is_remote,
+                    ..passing(Kind::Offsets, "", text)
+                })),
                 Ok(Err(error)) => found.push(unknown(what, error)),
                 Err(_) => found.push(late(what)),
             }
@@ -95,10 +94,11 @@ pub fn lacks<'a>(
     })
 }
 
-/// Returns the reasons why the other cluster cannot be shut down: the lacks of this one, and groups that still run there.
-pub async fn needed_there(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Link>) -> Vec<String> {
-    let here = lacks(links, image, link, &[]).await.into_iter().filter(|lack| !lack.there);
-    let mut reasons: Vec<_> = here.map(|lack| lack.message).collect();
+/// Returns the reasons why the other cluster cannot be shut down: the lacks of this one, and groups that still run
+/// remotely.
+pub async fn reasons_to_keep_remote(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Link>) -> Vec<String> {
+    let local_lacks = lacks(links, image, link, &[]).await.into_iter().filter(|lack| !lack.there);
+    let mut reasons: Vec<_> = local_lacks.map(|lack| lack.message).collect();
     for group in status::gather(links, image, &link.name).await.pop().unwrap_or_default().groups {
         let name: Arc<str> = group.name.into();
         let reads = image.positions(&name).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic));
@@ -107,7 +107,7 @@ pub async fn needed_there(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Lin
         }
     }
     if link.kind == LinkKind::Kafka && reasons.is_empty() {
-        match groups::queues::running_there(links, &link.name).await {
+        match groups::queues::running_remotely(links, &link.name).await {
             Ok(names) => reasons.extend(
                 names
                     .iter()
@@ -119,17 +119,17 @@ pub async fn needed_there(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Lin
     reasons
 }
 
-/// Describes the writes there that no way back would notice: to partitions that exist only there, and to topics that are
-/// not copied back.
+/// Describes the remote writes that reverse replication would not notice: to partitions that exist only remotely, and
+/// to topics that are not copied back.
 pub async fn unwatched_writes(links: &Links, image: &Image, link: &Link) -> Result<Vec<String>, RemoteError> {
-    let sides = Sides::list(links, image, link, &[]).await?;
-    let mut found = sides.unequal_topics();
+    let listings = TopicListings::list(links, image, link, &[]).await?;
+    let mut found = listings.unequal_topics();
     found.retain(|lack| lack.kind() == Kind::Partitions && !lack.may_pass);
-    found.extend(sides.strays_without_way_back().await);
+    found.extend(listings.strays_without_reverse_replication().await);
     Ok(found.into_iter().map(|lack| lack.message).collect())
 }
 
-impl<'a> Sides<'a> {
+impl<'a> TopicListings<'a> {
     async fn list(
         links: &'a Links,
         image: &'a Image,
@@ -137,21 +137,21 @@ impl<'a> Sides<'a> {
         named: &'a [String],
     ) -> Result<Self, RemoteError> {
         let remote = links.remotes.get(link);
-        let there = remote.metadata(None).await?;
+        let remote_metadata = remote.metadata(None).await?;
         let named = named.iter().map(String::as_str).collect();
-        let mut sides = Sides { links, image, link, remote, named, there };
+        let mut listings = TopicListings { links, image, link, remote, named, remote_metadata };
         // Only a question by name tells a deleted topic from one that the link's user may not see.
-        let mut unseen: Vec<&str> = sides.members().into_iter().map(|(topic, _)| &*topic.name).collect();
+        let mut unseen: Vec<&str> = listings.members().into_iter().map(|(topic, _)| &*topic.name).collect();
         unseen.extend(
             link.topics.include.iter().map(|name| &**name).filter(|name| catalog::selects(link, name)),
         );
-        unseen.retain(|name| !sides.there.topics.contains_key(*name));
+        unseen.retain(|name| !listings.remote_metadata.topics.contains_key(*name));
         if !unseen.is_empty() {
-            let Metadata { topics, failed, .. } = sides.remote.metadata(Some(&unseen)).await?;
-            sides.there.topics.extend(topics);
-            sides.there.failed.extend(failed);
+            let Metadata { topics, failed, .. } = listings.remote.metadata(Some(&unseen)).await?;
+            listings.remote_metadata.topics.extend(topics);
+            listings.remote_metadata.failed.extend(failed);
         }
-        Ok(sides)
+        Ok(listings)
     }
 
     fn is_asked(&self, topic: &str) -> bool {

@@ -1,8 +1,8 @@
 //! Names the groups whose newest offsets one side lacks, for the commands that compare both sides.
 
-use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal};
+use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, SyncError};
 use super::remote_offsets::{has_copies, named_groups};
-use super::there;
+use super::requests;
 use crate::error::ServeError;
 use crate::link::Links;
 use futures::future::BoxFuture;
@@ -18,7 +18,7 @@ const SETTLE: Duration = Duration::from_millis(1200);
 
 /// A sentence for each partition and offset that one side lacks; under `None`, the reason why they are unknown.
 /// Each comes with whether only the other side lacks it.
-type Lacks = BTreeMap<Option<(TopicPartition, Offset)>, (bool, String)>;
+type MissingOffsets = BTreeMap<Option<(TopicPartition, Offset)>, (bool, String)>;
 
 /// Lists the groups of both sides afresh, and returns a sentence for each that lacks an offset in these topics (all, if
 /// none is named). A group that keeps committing is always a little ahead, so only offsets that stay the same count.
@@ -33,7 +33,7 @@ pub fn differences<'a>(
             return Ok(Vec::new());
         }
         let (mut groups, listing) =
-            there::list(&links.remotes.get(link), |group| link.groups.matches(group)).await;
+            requests::list(&links.remotes.get(link), |group| link.groups.matches(group)).await;
         listing.map_err(|why| ServeError::OtherCluster(format!("cannot list the groups there: {why}")))?;
         groups
             .extend(image.links.groups_here(&link.name).filter(|group| link.groups.matches(group)).cloned());
@@ -56,8 +56,8 @@ pub fn differences<'a>(
             lacks
                 .into_iter()
                 .filter(|(key, _)| is_lasting(key))
-                .min_by_key(|(_, (there, _))| *there)
-                .map(|(_, (there, lack))| (there, format!("group '{group}' {lack}")))
+                .min_by_key(|(_, (is_remote, _))| *is_remote)
+                .map(|(_, (is_remote, lack))| (is_remote, format!("group '{group}' {lack}")))
         });
         Ok(lasting.collect())
     })
@@ -68,7 +68,7 @@ async fn compare(
     link: &Link,
     groups: BTreeSet<Arc<str>>,
     topics: &[String],
-) -> Result<BTreeMap<Arc<str>, Lacks>, ServeError> {
+) -> Result<BTreeMap<Arc<str>, MissingOffsets>, ServeError> {
     links.context.metadata.linearize().await?;
     let groups = Vec::from_iter(groups);
     let mut found = BTreeMap::new();
@@ -85,11 +85,11 @@ async fn compare(
     Ok(found)
 }
 
-fn unreadable(why: &Unequal) -> Lacks {
+fn unreadable(why: &SyncError) -> MissingOffsets {
     [(None, (false, format!("cannot be compared: {why}")))].into()
 }
 
-async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> Lacks {
+async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> MissingOffsets {
     let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
     let state = |tp: &TopicPartition| image.links.state(tp.topic);
     // A group that is running moves by itself later, unless a switch is about to end the copying.
@@ -98,23 +98,23 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
     let mut all = Vec::new();
     if exchange.may_copy(compared) {
         let mut offsets = copy.offsets(0);
-        offsets.retain(|(tp, _)| !compared.has_members_there() || is_switching(tp));
+        offsets.retain(|(tp, _)| !compared.has_remote_members() || is_switching(tp));
         let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
-        for ((tp, wanted), end) in offsets.into_iter().zip(exchange.ends_there(&partitions).await) {
+        for ((tp, wanted), end) in offsets.into_iter().zip(exchange.remote_ends(&partitions).await) {
             // An offset beyond the end of the log is copied as that end.
             let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
-            if image.position(group, tp).is_none_or(|here| here.offset != offset) {
+            if image.position(group, tp).is_none_or(|local| local.offset != offset) {
                 all.push((tp, offset, "on the other cluster, but not on this one"));
             }
         }
     }
-    let lacking_here = all.len();
-    // Members there refuse the offsets, also dead ones. That matters once the applications are to go back.
+    let lacking_locally = all.len();
+    // Remote members refuse the offsets, also dead ones. That matters once the applications are to go back.
     let goes_back = |tp: &TopicPartition| {
         let topic = image.links.topic(tp.topic).filter(|_| link.kind == LinkKind::Kafka);
         topic.is_some_and(|topic| topic.state != LinkState::Open && !topic.opened_at.is_empty())
     };
-    let has_members = compared.has_members_there();
+    let has_members = compared.has_remote_members();
     let place = match has_members {
         true => "on this cluster; the other one takes it when the sessions of its members there have ended",
         false => "on this cluster, but not on the other one",
@@ -125,25 +125,25 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
         .copied()
         .filter(|tp| !is_switching(tp) && (!has_members || goes_back(tp)))
         .collect();
-    let ends = exchange.ends_here(due.clone()).await;
+    let ends = exchange.local_ends(due.clone()).await;
     for tp in due {
-        let (here, there) = &merge.sends[&tp];
-        if here.offset <= *there || ends.get(&tp) != Some(there) {
-            all.push((tp, here.offset, place));
+        let (local, remote) = &merge.sends[&tp];
+        if local.offset <= *remote || ends.get(&tp) != Some(remote) {
+            all.push((tp, local.offset, place));
         }
     }
     if !image.is_group_in_use(group) {
         let held = merge.held.iter().filter(|(tp, _)| goes_back(tp));
         let advice =
             "after a reset on this cluster; `strandline migrate group NAME --back` resets it there too";
-        all.extend(held.map(|(tp, (here, _))| (*tp, here.offset, advice)));
+        all.extend(held.map(|(tp, (local, _))| (*tp, local.offset, advice)));
     }
     let sentences = all.into_iter().enumerate().filter_map(|(index, (tp, offset, place))| {
         let (topic, number) = exchange.name_of(tp);
         let has = if offset < Offset::ZERO { "no offset".to_owned() } else { format!("offset {offset}") };
         let is_meant = topics.is_empty() || topics.iter().any(|name| name == topic);
         is_meant.then(|| {
-            (Some((tp, offset)), (index >= lacking_here, format!("has {has} in {topic}-{number} {place}")))
+            (Some((tp, offset)), (index >= lacking_locally, format!("has {has} in {topic}-{number} {place}")))
         })
     });
     sentences.collect()

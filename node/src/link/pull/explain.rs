@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline_record::{BatchHeader, Offset};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Time after which an open transaction there is worth a remark.
+/// Time after which an open remote transaction is worth a remark.
 const BLOCKED_MS: u64 = 3_000;
 
 pub async fn run(puller: Arc<Puller>) {
@@ -37,7 +37,7 @@ pub async fn run(puller: Arc<Puller>) {
 }
 
 /// Takes the timestamp of the newest acknowledged record for the time up to which the copy is complete, as long as no
-/// answer from there has proved one: the records that are missing were written after it.
+/// response from the remote cluster has proved one: the records that are missing were written after it.
 async fn date(copy: &PartitionCopy) -> Option<()> {
     let dated_at = copy.inspect(|state| state.pull.complete_at_ms().is_none().then_some(state.dated_at))?;
     let ends = copy.partition.copy_ends().ok().filter(|ends| Some(ends.high_watermark) != dated_at)?;

@@ -1,8 +1,8 @@
 //! Copies the partitions that this node leads from the other cluster. `core::link::pull` decides; this carries it out.
 //!
-//! * `partition`: the state of one copy, and its entry on the board
-//! * `sources`: finds the leader there of each partition
-//! * `fetcher`: one task and one connection for each broker there; `session` builds its requests
+//! * `partition`: the state of one copy, and its entry in the tracker
+//! * `sources`: finds the remote leader of each partition
+//! * `fetcher`: one task and one connection for each remote broker; `session` builds its requests
 //! * `survey`: the offsets of both logs with which a join begins
 //! * `records`: compares and appends what was fetched
 //! * `stale`: notices when deletions of keys may be missed
@@ -19,8 +19,8 @@ mod sources;
 mod stale;
 pub mod survey;
 
-use super::board::Counters;
 use super::catalog::SchemaGate;
+use super::tracker::Counters;
 use super::{Links, pass_on_panic};
 use crate::context::throttle::Throttle;
 use crate::env::clock::every;
@@ -44,23 +44,23 @@ struct Puller {
     links: Arc<Links>,
     name: Arc<str>,
     copies: Mutex<BTreeMap<TopicPartition, Arc<PartitionCopy>>>,
-    /// The copies whose leader there is known, by its id.
+    /// The copies whose remote leader is known, by its id.
     by_broker: Mutex<BTreeMap<i32, Arc<[Arc<PartitionCopy>]>>>,
-    /// Notified when a copy is new or has failed, so that its leader there is looked up soon.
+    /// Notified when a copy is new or has failed, so that its remote leader is looked up soon.
     doubts: Notify,
     /// This node's share of the link's rate, in bytes per second; 0: no limit.
     rate: AtomicU64,
     throttle: Throttle,
     schemas: SchemaGate,
     counters: Arc<Counters>,
-    /// `delete.retention.ms` there of compacted topics, and the time at which it was read.
+    /// The remote `delete.retention.ms` of compacted topics, and the time at which it was read.
     delete_retentions: Mutex<BTreeMap<TopicId, (u64, u64)>>,
 }
 
 /// Copies the topics of a link until the future is dropped.
 pub async fn run(links: Arc<Links>, name: Arc<str>) {
     let puller = Arc::new(Puller {
-        counters: links.board.counters(&name),
+        counters: links.tracker.counters(&name),
         links,
         name,
         copies: Mutex::default(),
@@ -89,7 +89,7 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
             changes.mark_unchanged();
             is_current = puller.follow_image();
         }
-        is_current &= puller.tend();
+        is_current &= puller.tick();
         let brokers: Vec<i32> = puller.by_broker.lock().keys().copied().collect();
         fetchers.retain(|broker, fetcher| {
             let is_needed = brokers.contains(broker);
@@ -116,7 +116,7 @@ impl Puller {
         self.copies.lock().values().cloned().collect()
     }
 
-    /// Starts and ends copies as the image says. Returns `false` if a leadership here has yet to begin.
+    /// Starts and ends copies as the image says. Returns `false` if a local leadership has yet to begin.
     fn follow_image(&self) -> bool {
         let context = &self.links.context;
         let image = self.links.context.image();
@@ -152,7 +152,7 @@ impl Puller {
                 }
             }
         }
-        // Ended first, because a successor in the same epoch has the same entry on the board.
+        // Ended first, because a successor in the same epoch has the same entry in the tracker.
         before.values().for_each(|copy| copy.end());
         let has_changed = !(before.is_empty() && begun.is_empty());
         for (partition, epoch, linked) in begun {
@@ -174,7 +174,7 @@ impl Puller {
         is_current
     }
 
-    /// Gives each copy to the fetcher of its leader there.
+    /// Gives each copy to the fetcher of its remote leader.
     fn assign(&self) {
         // Held throughout, so that an older list cannot replace a newer one.
         let mut by_broker = self.by_broker.lock();
@@ -188,7 +188,7 @@ impl Puller {
     }
 
     /// Lets each copy look at its log and report. Returns `false` if a leadership has ended.
-    fn tend(&self) -> bool {
+    fn tick(&self) -> bool {
         let rest = if self.link().is_none_or(|link| link.paused) {
             Some("the link is paused")
         } else {
@@ -196,7 +196,7 @@ impl Puller {
         };
         let mut all_lead = true;
         for copy in self.copies() {
-            all_lead &= copy.tend(rest);
+            all_lead &= copy.tick(rest);
         }
         all_lead
     }

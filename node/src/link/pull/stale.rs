@@ -1,6 +1,6 @@
 //! Notices when the copy of a compacted topic may miss the deletion of a key.
 //!
-//! Compaction there removes a tombstone `delete.retention.ms` after the values that it deletes. A copy that has such a
+//! Remote compaction removes a tombstone `delete.retention.ms` after the values that it deletes. A copy that has such a
 //! value, and is further behind than that time, finds a gap in place of the tombstone.
 
 use super::partition::PartitionCopy;
@@ -12,7 +12,7 @@ use strandline_core::link::catalog::settings::DELETE_RETENTION_MS;
 use strandline_metadata::{Topic, configs};
 use strandline_record::{BatchIter, CommittedBatches, Offset};
 
-/// Time for which a topic's `delete.retention.ms` there is not asked for again.
+/// Time for which a remote topic's `delete.retention.ms` is not asked for again.
 const RETENTION_KNOWN_MS: u64 = 30_000;
 
 /// Marks the topic if the copy is about to pass a gap while it is too far behind. `batches` were converted from `fetched`.
@@ -57,7 +57,8 @@ fn has_gap(fetched: &[u8], batches: &CommittedBatches) -> bool {
     next < batches.end()
 }
 
-/// The longest time for which a tombstone that the copy needs, and lacks, can have outlived its values there.
+/// The longest time for which a tombstone that the copy needs, and lacks, can have outlived its values on the remote
+/// cluster.
 async fn behind_ms(
     copy: &PartitionCopy,
     topic: &Topic,
@@ -67,7 +68,7 @@ async fn behind_ms(
     let (complete_at_ms, empty_at_ms) =
         copy.inspect(|state| (state.pull.complete_at_ms(), state.empty_at_ms));
     let age = |at_ms: i64| u64::try_from(context.clock.wall_ms().saturating_sub(at_ms)).ok();
-    // The tombstone was written after the newest record here.
+    // The tombstone was written after the newest local record.
     let newest_ms = match complete_at_ms {
         Some(_) => None,
         None => survey::tail(&copy.partition, copy.epoch, log, 1).await?.newest_ms,
@@ -76,7 +77,7 @@ async fn behind_ms(
     Ok([seen, newest_ms.and_then(age), age(topic.created_at_ms)].into_iter().flatten().min().unwrap_or(0))
 }
 
-/// Compares with the setting there, which `--hold-deletes` or a broker's default may make another than the one here.
+/// Compares with the remote setting, which `--hold-deletes` or a broker's default may make differ from the local one.
 async fn outlasts_tombstones(puller: &Puller, topic: &Topic, behind_ms: u64) -> bool {
     let links = &puller.links;
     let now_ms = puller.links.context.now_ms();
@@ -88,10 +89,11 @@ async fn outlasts_tombstones(puller: &Puller, topic: &Topic, behind_ms: u64) -> 
     }
     let Some(link) = puller.link() else { return false };
     let described = describe::topics(&links.context, &links.remotes.get(&link), &[&*topic.name]).await;
-    let there =
+    let remote_ms =
         described.ok().and_then(|mut all| all.remove(&*topic.name)?.ok()?.settings.delete_retention_ms());
-    let here = configs::effective(&topic.configs, DELETE_RETENTION_MS).and_then(|ms| ms.parse().ok());
-    let retention_ms = there.or(known.map(|(retention_ms, _)| retention_ms)).or(here).unwrap_or(u64::MAX);
+    let local_ms = configs::effective(&topic.configs, DELETE_RETENTION_MS).and_then(|ms| ms.parse().ok());
+    let retention_ms =
+        remote_ms.or(known.map(|(retention_ms, _)| retention_ms)).or(local_ms).unwrap_or(u64::MAX);
     puller.delete_retentions.lock().insert(topic.id, (retention_ms, now_ms));
     behind_ms > retention_ms
 }

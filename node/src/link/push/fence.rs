@@ -1,15 +1,15 @@
-//! `cutover --fence`: a rule there denies everybody writes to each topic that is not copying. Only super users, such as
-//! the link's, are exempt from it. No request tells a super user beforehand, so the link reads its rights once the rule
-//! stands. If it has locked itself out, it lifts the fence and takes the cutover back.
+//! `cutover --fence`: a rule on the remote cluster denies everybody writes to each topic that is not copying. Only
+//! super users, such as the link's, are exempt from it. No request tells a super user beforehand, so the link reads its
+//! permissions once the rule stands. If it has locked itself out, it lifts the fence and takes the cutover back.
 //!
-//! A rule is noted before it is added, and its note is removed after it. A rule that was there without a note belongs to
+//! A rule is noted before it is added, and its note is removed after it. A rule that existed without a note belongs to
 //! an operator, and stays.
 
-use super::steward::{CHANGES_MAX, Round, RoundError};
+use super::maintenance::{CHANGES_MAX, Round, RoundError};
 use crate::link::catalog::{describe, some_of};
-use crate::link::check::Rights;
+use crate::link::check::Permissions;
+use crate::link::control::orders::set_topics;
 use crate::link::remote::{Remote, RemoteError, Target};
-use crate::link::steer::orders::set_topics;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest};
 use std::collections::BTreeSet;
@@ -24,20 +24,20 @@ use tokio::time::Instant;
 /// Interval at which rules that seem to be in place are looked at again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The key on the board of the reason why the fence was lifted. It stays until the next cutover.
+/// The tracker's key for the reason why the fence was lifted. It stays until the next cutover.
 pub(super) const LIFTED: &str = "lifted fence";
 
 type Topics = BTreeSet<Arc<str>>;
 
-/// The wanted and the noted topics when the rules there last needed no change, and the time of that.
-pub(super) type Checked = Option<(Topics, Topics, Instant)>;
+/// The wanted and the noted topics when the remote rules last needed no change, and the time of that.
+pub(super) type LastCheck = Option<(Topics, Topics, Instant)>;
 
-/// Adds and removes rules there until they match the link.
-pub(super) async fn maintain(round: &Round<'_>, checked: &mut Checked) -> Result<(), RoundError> {
+/// Adds and removes remote rules until they match the link.
+pub(super) async fn maintain(round: &Round<'_>, checked: &mut LastCheck) -> Result<(), RoundError> {
     let image = &round.image;
     let link = &round.link;
     if link.fence || image.links.topics_of(&link.name).any(|(_, it)| it.state == LinkState::Closing) {
-        round.links.board.set_problem(&link.name, LIFTED, None);
+        round.links.tracker.set_problem(&link.name, LIFTED, None);
     }
     let closed =
         image.links.topics_of(&link.name).filter(|(_, it)| link.fence && it.state != LinkState::Copying);
@@ -81,7 +81,7 @@ pub(super) async fn maintain(round: &Round<'_>, checked: &mut Checked) -> Result
     Ok(())
 }
 
-/// Returns those of the topics whose rule is in place there, and does not end their way back.
+/// Returns those of the topics whose remote rule is in place, and does not end their reverse replication.
 pub async fn fenced(image: &Image, remote: &Remote, topics: &[&str]) -> Result<Topics, RemoteError> {
     let Some(rules) = describe::rules(remote).await? else { return Ok(Topics::new()) };
     let fenced: Topics = topics
@@ -93,25 +93,25 @@ pub async fn fenced(image: &Image, remote: &Remote, topics: &[&str]) -> Result<T
     Ok(&fenced - &locked)
 }
 
-/// Returns those of the topics that have a way back, and to which the link's user may not write.
+/// Returns those of the topics that have reverse replication, and to which the link's user may not write.
 async fn locked_out(image: &Image, remote: &Remote, topics: &Topics) -> Result<Topics, RemoteError> {
     let goes_back = |name: &str| {
         let place = image.topic_by_name(name).and_then(|topic| image.links.of_topic(topic.id));
         place.is_some_and(|(link, linked)| link.way_back && linked.way_back)
     };
     let names: Vec<&str> = topics.iter().map(|name| &**name).filter(|name| goes_back(name)).collect();
-    let rights = Rights::ask(remote, &names).await?;
-    Ok(rights.iter().flat_map(|rights| rights.topics_without(WRITE)).map(Arc::from).collect())
+    let permissions = Permissions::ask(remote, &names).await?;
+    Ok(permissions.iter().flat_map(|permissions| permissions.topics_without(WRITE)).map(Arc::from).collect())
 }
 
 /// Ends the fence. Closing topics go back to copying first, so that none opens without the fence that was ordered.
 async fn lift(round: &Round<'_>, locked: Topics) -> Result<(), RoundError> {
     let image = &round.image;
     let link = &round.link;
-    let now_ms = round.links.context.clock.wall_ms();
+    let wall_ms = round.links.context.clock.wall_ms();
     let mut changes = Vec::new();
     for (id, linked) in image.links.topics_of(&link.name).filter(|(_, it)| it.state == LinkState::Closing) {
-        changes.push(LinkTopicChange::new(id, Some(linked.in_state(LinkState::Copying, now_ms))));
+        changes.push(LinkTopicChange::new(id, Some(linked.in_state(LinkState::Copying, wall_ms))));
     }
     let mut commands = set_topics(image, link, changes);
     commands.push(Command::PutLink {
@@ -126,7 +126,7 @@ async fn lift(round: &Round<'_>, locked: Topics) -> Result<(), RoundError> {
          over without --fence",
         some_of(&Vec::from_iter(locked))
     );
-    round.links.board.set_problem(&link.name, LIFTED, Some(problem));
+    round.links.tracker.set_problem(&link.name, LIFTED, Some(problem));
     Ok(())
 }
 

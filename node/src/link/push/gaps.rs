@@ -1,21 +1,21 @@
-//! Offsets without a committed record: markers, aborted records and repeated idempotency keys. A producer cannot skip an
-//! offset, so each of them gets an abort marker there, which no consumer shows.
+//! Offsets without a committed record: markers, aborted records and repeated idempotency keys. A producer cannot skip
+//! an offset, so each of them gets an abort marker in the remote log, which no consumer shows.
 //!
 //! Markers are not idempotent, and one too many takes the offset of a record for good. There are two ways to get them:
 //!
 //! * *Directly*, with WriteTxnMarkers. Nobody repeats such a request. After any doubt, the copy waits for late requests
-//!   and continues only when the log end there, replicated or not, is the expected offset. A leader sends markers only
+//!   and continues only when the remote log end, replicated or not, is the expected offset. A leader sends markers only
 //!   within [`LEASE`] of a confirmation of its epoch, and its successor waits longer than that.
 //! * By an *empty transaction*, where that request is missing or denied. Each partition has a transactional id, and
 //!   taking it over ends whatever an earlier leader has begun. Kafka's coordinator may write a marker twice when a broker
 //!   fails, which the copy can only detect.
 //!
-//! The direct way is tried first, and needs ClusterAction there. Redpanda offers neither way, so the partition stops
-//! there.
+//! The direct way is tried first, and needs ClusterAction on the remote cluster. Redpanda offers neither way, so the
+//! partition stops there.
 
 use super::copier::Assignment;
-use super::outbox::{Ask, UNANSWERED};
-use super::{Failure, LEASE, WayBack};
+use super::outbox::{NO_RESPONSE, PartitionRequest};
+use super::{Failure, LEASE, ReverseReplication};
 use crate::link::remote::{LATEST, Remote, RemoteError, Target};
 use kafka_protocol::error::ResponseError::{
     ConcurrentTransactions, InvalidRequest, TransactionCoordinatorFenced, UnsupportedVersion,
@@ -49,22 +49,22 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(200);
 
-/// The result of [`Gaps::fill`].
+/// The result of [`GapFiller::fill`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Filled {
+pub(super) struct FillOutcome {
     /// The number of markers that were ordered.
     pub count: i64,
-    /// Whether they are known to be there. Otherwise a survey must follow.
+    /// Whether they are known to be in the remote log. Otherwise a survey must follow.
     pub is_certain: bool,
 }
 
-const NOTHING: Filled = Filled { count: 0, is_certain: false };
+const NOTHING: FillOutcome = FillOutcome { count: 0, is_certain: false };
 
 /// The writer of one partition's markers.
 #[derive(Debug)]
-pub(super) struct Gaps {
+pub(super) struct GapFiller {
     method: Method,
-    /// Whether the log there is known to end where the copy expects it.
+    /// Whether the remote log is known to end where the copy expects it.
     is_end_known: bool,
     /// Until this time, an earlier request for markers may still arrive.
     doubt_until: Instant,
@@ -81,30 +81,30 @@ enum Method {
     Transactions(Option<(messages::ProducerId, i16)>),
 }
 
-impl Gaps {
+impl GapFiller {
     pub fn new() -> Self {
         let doubt_until = Instant::now() + LEASE + IN_TRANSIT;
-        Gaps { method: Method::Untried(None), is_end_known: false, doubt_until, attempt: 0 }
+        GapFiller { method: Method::Untried(None), is_end_known: false, doubt_until, attempt: 0 }
     }
 
-    /// Records that the log there may have more than its high watermark shows.
+    /// Records that the remote log may have more than its high watermark shows.
     pub fn doubt(&mut self) {
         self.is_end_known = false;
     }
 
-    /// Fills some of the `count` offsets from `position` on, at which the log there ends.
+    /// Fills some of the `count` offsets from `position` on, at which the remote log ends.
     pub async fn fill(
         &mut self,
-        way: &WayBack,
+        replication: &ReverseReplication,
         of: &Assignment,
         position: Offset,
         count: i64,
-    ) -> Result<Filled, Failure> {
-        let remote = way.remote()?;
+    ) -> Result<FillOutcome, Failure> {
+        let remote = replication.remote()?;
         if let Method::Transactions(held) = self.method {
-            return self.fill_by_transaction(way, &remote, of, position, held).await;
+            return self.fill_by_transaction(replication, &remote, of, position, held).await;
         }
-        match self.fill_directly(way, &remote, of, position, count).await {
+        match self.fill_directly(replication, &remote, of, position, count).await {
             Ok(filled) => filled,
             Err(error) if is_unavailable(&error) => {
                 self.method = Method::Transactions(None);
@@ -127,12 +127,12 @@ impl Gaps {
 
     async fn fill_directly(
         &mut self,
-        way: &WayBack,
+        replication: &ReverseReplication,
         remote: &Remote,
         of: &Assignment,
         position: Offset,
         count: i64,
-    ) -> Result<Result<Filled, Failure>, RemoteError> {
+    ) -> Result<Result<FillOutcome, Failure>, RemoteError> {
         if !std::mem::replace(&mut self.is_end_known, false) {
             sleep_until(self.doubt_until).await;
             if log_end(remote, of).await? != position {
@@ -151,7 +151,7 @@ impl Gaps {
                 count.min(MARKERS_MAX)
             }
         };
-        let until = match way.lease(of.tp, of.epoch).await {
+        let until = match replication.lease(of.tp, of.epoch).await {
             Ok(until) => until,
             Err(error) => return Ok(Err(error.into())),
         };
@@ -160,31 +160,41 @@ impl Gaps {
             producer: of.producer.id.0 | MARKER_PRODUCER,
             coordinator_epoch: of.epoch.0.saturating_mul(ATTEMPTS_PER_EPOCH).saturating_add(self.attempt),
         };
-        way.outbox.ask(remote, of.there(), Ask::Mark { markers, until }).await?;
+        replication
+            .outbox
+            .ask(remote, of.remote_partition(), PartitionRequest::Mark { markers, until })
+            .await?;
         self.is_end_known = true;
         if let Method::Untried(tried) = &mut self.method {
             *tried = Some(position);
         }
         // A broker gives one result for all markers of a partition.
-        Ok(Ok(Filled { count, is_certain: count == 1 && matches!(self.method, Method::Direct) }))
+        Ok(Ok(FillOutcome { count, is_certain: count == 1 && matches!(self.method, Method::Direct) }))
     }
 
     async fn fill_by_transaction(
         &mut self,
-        way: &WayBack,
+        replication: &ReverseReplication,
         remote: &Remote,
         of: &Assignment,
         position: Offset,
         held: Option<(messages::ProducerId, i16)>,
-    ) -> Result<Filled, Failure> {
+    ) -> Result<FillOutcome, Failure> {
         // Redpanda begins a transaction with a hidden batch that has an offset, so an empty one takes two.
-        if way.links.context.image().links.get(&way.name).is_some_and(|link| is_redpanda(&link.cluster_id)) {
+        if replication
+            .links
+            .context
+            .image()
+            .links
+            .get(&replication.name)
+            .is_some_and(|link| is_redpanda(&link.cluster_id))
+        {
             return Err(Failure::Stopped(format!(
                 "offset {position} has no record, and Redpanda cannot leave out a single offset; the partition has \
                  no reverse replication from there on, so move its groups here"
             )));
         }
-        let id = format!("strandline-link-{}-{}-{}", way.name, of.topic, of.tp.partition.0);
+        let id = format!("strandline-link-{}-{}-{}", replication.name, of.topic, of.tp.partition.0);
         // After a failure the id is taken over again, which fences a late request and completes the transaction.
         self.method = Method::Transactions(None);
         let done = match held {
@@ -192,10 +202,16 @@ impl Gaps {
             Some(producer) => {
                 let aborted = async {
                     abort_empty(remote, &id, producer, of).await?;
-                    poll(|| async { Ok(way.outbox.ask(remote, of.there(), Ask::End).await? > position) })
-                        .await
+                    poll(|| async {
+                        Ok(replication
+                            .outbox
+                            .ask(remote, of.remote_partition(), PartitionRequest::End)
+                            .await?
+                            > position)
+                    })
+                    .await
                 };
-                aborted.await.map(|()| (producer, Filled { count: 1, is_certain: true }))
+                aborted.await.map(|()| (producer, FillOutcome { count: 1, is_certain: true }))
             }
         };
         let error = match done {
@@ -221,7 +237,7 @@ impl Gaps {
     }
 }
 
-/// Whether the other cluster has refused a request because it lacks it, or the link's user lacks the right.
+/// Whether the other cluster has refused a request because it lacks it, or the link's user lacks the permission.
 fn is_unavailable(error: &RemoteError) -> bool {
     error.is_denied()
         || matches!(
@@ -232,17 +248,17 @@ fn is_unavailable(error: &RemoteError) -> bool {
 
 /// The leader's log end offset, which it tells a caller that names a replica.
 async fn log_end(remote: &Remote, of: &Assignment) -> Result<Offset, RemoteError> {
-    let (topic, partition) = of.there();
+    let (topic, partition) = of.remote_partition();
     let asked = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(LATEST);
     let asked = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(vec![asked]);
     let request =
         ListOffsetsRequest::default().with_replica_id(messages::BrokerId(0)).with_topics(vec![asked]);
     let response = remote.call(Target::Leader(topic, partition), 2..=7, &request).await?;
-    let answer = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or(UNANSWERED)?;
-    RemoteError::check(answer.error_code).map(|()| Offset(answer.offset))
+    let listed = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or(NO_RESPONSE)?;
+    RemoteError::check(listed.error_code).map(|()| Offset(listed.offset))
 }
 
-/// Takes a transactional id. The coordinator answers once all of its markers are written.
+/// Takes a transactional id. The coordinator responds once all of its markers are written.
 async fn take_over(remote: &Remote, id: &str) -> Result<(messages::ProducerId, i16), RemoteError> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(Some(TransactionalId(text(id))))
@@ -258,7 +274,7 @@ async fn abort_empty(
     (producer, epoch): (messages::ProducerId, i16),
     of: &Assignment,
 ) -> Result<(), RemoteError> {
-    let (topic, partition) = of.there();
+    let (topic, partition) = of.remote_partition();
     let target = Target::Transaction(id);
     let topic =
         AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(vec![partition]);
@@ -271,7 +287,7 @@ async fn abort_empty(
         let response = remote.call(target, 0..=3, &add).await?;
         let result =
             response.results_by_topic_v3_and_below.first().and_then(|it| it.results_by_partition.first());
-        match RemoteError::check(result.ok_or(UNANSWERED)?.partition_error_code) {
+        match RemoteError::check(result.ok_or(NO_RESPONSE)?.partition_error_code) {
             Err(RemoteError::Code(ConcurrentTransactions)) => Ok(false),
             added => added.map(|()| true),
         }
@@ -291,7 +307,7 @@ async fn poll<F: Future<Output = Result<bool, RemoteError>>>(ask: impl Fn() -> F
     let mut pause = POLL_MIN;
     while !ask().await? {
         if Instant::now() >= deadline {
-            return Err(UNANSWERED);
+            return Err(NO_RESPONSE);
         }
         sleep(pause).await;
         pause = (pause * 2).min(POLL_MAX);

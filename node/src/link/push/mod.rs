@@ -1,25 +1,25 @@
-//! The way back: after the cutover, each leader copies its partition to the Kafka cluster with Produce.
+//! Reverse replication: after the cutover, each leader copies its partition to the Kafka cluster with Produce.
 //! `strandline_core::link::push` decides what to send.
 //!
 //! * `copier`: the task of one partition
 //! * `gaps`: offsets without a record
 //! * `outbox`: joins the requests of all partitions for a broker
-//! * `steward`: the work of one node for the whole link: the producer id, new topics and partitions
-//! * `fence`: the access rule that denies writes there
-//! * `strays`: records that others wrote there
+//! * `maintenance`: the work of one node for the whole link: the producer id, new topics and partitions
+//! * `fence`: the access rule that denies writes on the remote cluster
+//! * `strays`: records that others wrote to the remote cluster
 
 mod copier;
 mod fence;
 mod gaps;
+mod maintenance;
 mod outbox;
-mod steward;
 pub mod strays;
 
 pub use fence::fenced;
 
-use super::board::Counters;
+use super::control::partitions_of;
 use super::remote::{EARLIEST, Isolation, Remote, RemoteError};
-use super::steer::partitions_of;
+use super::tracker::Counters;
 use super::{Links, pass_on_panic};
 use crate::context::throttle::Throttle;
 use crate::error::ServeError;
@@ -46,12 +46,12 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const LEASE: Duration = Duration::from_secs(2);
 /// Age at which that confirmation is renewed.
 const LEASE_RENEWAL: Duration = Duration::from_millis(500);
-/// Time without progress after which retention and compaction no longer wait. Otherwise an old cluster that was switched
-/// off without `migrate finish` would fill the disks here.
+/// Time without progress after which retention and compaction no longer wait. Otherwise an old cluster that was
+/// switched off without `migrate finish` would fill the local disks.
 const HOLD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// The state that a link's partitions on this node share.
-struct WayBack {
+struct ReverseReplication {
     links: Arc<Links>,
     name: Arc<str>,
     outbox: Outbox,
@@ -73,11 +73,11 @@ enum Failure {
     Diverged(String),
 }
 
-/// Runs the way back of one link on this node.
+/// Runs the reverse replication of one link on this node.
 pub(super) async fn run(links: Arc<Links>, name: Arc<str>) {
-    let (outbox, delivery) = Outbox::new(links.clone(), name.clone());
-    let way = Arc::new(WayBack {
-        counters: links.board.counters(&name),
+    let (outbox, dispatcher) = Outbox::new(links.clone(), name.clone());
+    let replication = Arc::new(ReverseReplication {
+        counters: links.tracker.counters(&name),
         links,
         name,
         outbox,
@@ -85,23 +85,27 @@ pub(super) async fn run(links: Arc<Links>, name: Arc<str>) {
         rate: Throttle::new(0),
         image_confirmed: tokio::sync::Mutex::new(None),
     });
-    tokio::join!(supervise(&way), delivery.run(), steward::run(&way.links, &way.name));
+    tokio::join!(
+        supervise(&replication),
+        dispatcher.run(),
+        maintenance::run(&replication.links, &replication.name)
+    );
 }
 
 /// Keeps one task for each partition that this node copies back.
-async fn supervise(way: &Arc<WayBack>) {
-    let mut changes = way.links.changes();
+async fn supervise(replication: &Arc<ReverseReplication>) {
+    let mut changes = replication.links.changes();
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<TopicPartition, (Assignment, AbortHandle)> = BTreeMap::new();
     // While no partition can be copied: the time at which retention and compaction stop waiting.
     let mut hold_until: Option<Instant> = None;
     loop {
-        let image = way.links.context.image();
+        let image = replication.links.context.image();
         let now = Instant::now();
         hold_until =
-            way.rests(&image).then(|| hold_until.unwrap_or(now + Duration::from_millis(HOLD_MAX_MS)));
+            replication.rests(&image).then(|| hold_until.unwrap_or(now + Duration::from_millis(HOLD_MAX_MS)));
         let is_given_up = hold_until.is_some_and(|until| until <= now);
-        let assigned = way.assign(&image, is_given_up);
+        let assigned = replication.assign(&image, is_given_up);
         drop(image);
         running.retain(|tp, (assignment, task)| {
             let stays = assigned.get(tp) == Some(assignment);
@@ -111,8 +115,9 @@ async fn supervise(way: &Arc<WayBack>) {
             stays
         });
         for (tp, assignment) in assigned {
-            let start =
-                || (assignment.clone(), tasks.spawn(Copier::new(way.clone(), assignment).run().boxed()));
+            let start = || {
+                (assignment.clone(), tasks.spawn(Copier::new(replication.clone(), assignment).run().boxed()))
+            };
             running.entry(tp).or_insert_with(start);
         }
         loop {
@@ -126,8 +131,8 @@ async fn supervise(way: &Arc<WayBack>) {
     }
 }
 
-impl WayBack {
-    /// Whether topics have a way back, but the link is paused or has no producer id.
+impl ReverseReplication {
+    /// Whether topics have reverse replication, but the link is paused or has no producer id.
     fn rests(&self, image: &Image) -> bool {
         image.links.get(&self.name).is_some_and(|link| link.paused || link.producer.is_none())
             && image.links.topics_of(&self.name).any(|(id, _)| image.links.pushes(id))
@@ -146,7 +151,7 @@ impl WayBack {
                 let led = image.partition(tp).filter(|agreed| agreed.leader == Some(self.links.context.id));
                 let Some(epoch) = led.map(|agreed| agreed.leader_epoch) else { continue };
                 if linked.is_stopped() || is_given_up {
-                    // A refusal means that the epoch has not begun here yet; a change follows then.
+                    // A refusal means that the epoch has not begun locally yet; a change follows then.
                     let _ =
                         self.links.broker.partition(tp).map(|partition| partition.release_below(epoch, None));
                 } else if let Some(producer) = link.producer.filter(|_| !link.paused) {
@@ -190,13 +195,13 @@ fn remote_of(links: &Links, name: &str) -> Result<Arc<Remote>, RemoteError> {
         .ok_or_else(|| RemoteError::unreachable(name, "the link has ended"))
 }
 
-/// The offset from which a partition's records were written here.
+/// The offset from which a partition's records were written locally.
 fn opened_at(linked: &LinkedTopic, tp: TopicPartition) -> Offset {
     linked.opened_at.get(tp.partition.0 as usize).copied().unwrap_or(Offset::ZERO)
 }
 
-/// Reads a partition there from `from` on. Returns the bytes of the response and their committed records, which cover no
-/// offset at the end of the log and at an open transaction.
+/// Reads a remote partition from `from` on. Returns the bytes of the response and their committed records, which cover
+/// no offset at the end of the log and at an open transaction.
 async fn fetch(
     links: &Links,
     remote: &Remote,
@@ -219,10 +224,10 @@ async fn fetch(
     }
 }
 
-/// The log start offset of a partition there.
-async fn log_start(remote: &Remote, there: (&str, i32)) -> Result<Offset, RemoteError> {
-    let listed = remote.list_offsets(&[there], EARLIEST, Isolation::Uncommitted).await.pop();
-    Ok(Offset(listed.unwrap_or(Err(outbox::UNANSWERED))?.offset))
+/// The log start offset of a remote partition.
+async fn log_start(remote: &Remote, remote_partition: (&str, i32)) -> Result<Offset, RemoteError> {
+    let listed = remote.list_offsets(&[remote_partition], EARLIEST, Isolation::Uncommitted).await.pop();
+    Ok(Offset(listed.unwrap_or(Err(outbox::NO_RESPONSE))?.offset))
 }
 
 /// Runs work on records of this size, on another thread unless they are few.

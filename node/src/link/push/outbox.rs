@@ -1,7 +1,7 @@
-//! Joins the requests of many partitions into one request to their leader there.
+//! Joins the requests of many partitions into one request to their remote leader.
 //!
-//! A broker answers the requests of a connection one after the other, and a write takes as long as its replication. So
-//! each kind of request has its own *lane* to each broker, and all that arrives during one request goes with the next.
+//! A broker serves the requests of a connection one after the other, and a write takes as long as its replication. So
+//! each kind of request has its own queue for each broker, and all that arrives during one request goes with the next.
 //! A partition has at most one request here, which bounds the queues.
 
 use super::{Links, pass_on_panic, remote_of};
@@ -33,7 +33,7 @@ const ENTRY_BYTES: usize = 1 << 10;
 
 /// A request for one partition.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum PartitionRequest {
     /// Appends a batch. The response is its offset.
     Append(Bytes),
     /// Appends markers, unless the request cannot be sent by `until`. The response has no meaning.
@@ -42,47 +42,52 @@ pub(super) enum Ask {
     End,
 }
 
-type Answer = Result<Offset, RemoteError>;
+type PartitionResponse = Result<Offset, RemoteError>;
 /// Broker and kind of request.
-type LaneKey = (i32, u8);
+type QueueKey = (i32, u8);
 
 struct Job {
     topic: Arc<str>,
     partition: i32,
-    ask: Ask,
-    response: oneshot::Sender<Answer>,
+    ask: PartitionRequest,
+    response: oneshot::Sender<PartitionResponse>,
 }
 
 /// The partitions' end of the outbox.
 pub(super) struct Outbox(mpsc::UnboundedSender<(i32, Job)>);
 
 /// The end that sends the requests.
-pub(super) struct Delivery {
+pub(super) struct Dispatcher {
     links: Arc<Links>,
     name: Arc<str>,
     jobs: mpsc::UnboundedReceiver<(i32, Job)>,
 }
 
 #[derive(Default)]
-struct Lane {
+struct RequestQueue {
     waiting: VecDeque<Job>,
     session: Option<Session>,
     is_busy: bool,
 }
 
 impl Outbox {
-    pub fn new(links: Arc<Links>, name: Arc<str>) -> (Outbox, Delivery) {
+    pub fn new(links: Arc<Links>, name: Arc<str>) -> (Outbox, Dispatcher) {
         let (sender, jobs) = mpsc::unbounded_channel();
-        (Outbox(sender), Delivery { links, name, jobs })
+        (Outbox(sender), Dispatcher { links, name, jobs })
     }
 
     /// Sends a request to the partition's leader, once.
-    pub async fn ask(&self, remote: &Remote, (topic, partition): (&Arc<str>, i32), ask: Ask) -> Answer {
+    pub async fn ask(
+        &self,
+        remote: &Remote,
+        (topic, partition): (&Arc<str>, i32),
+        ask: PartitionRequest,
+    ) -> PartitionResponse {
         let broker = remote.leader(topic, partition).await?;
-        let (response, answered) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         // A job that is dropped has no response.
         let _ = self.0.send((broker, Job { topic: topic.clone(), partition, ask, response }));
-        let response = answered.await.unwrap_or(Err(UNANSWERED));
+        let response = receiver.await.unwrap_or(Err(NO_RESPONSE));
         if response.as_ref().is_err_and(RemoteError::is_transient) {
             remote.forget(Target::Leader(topic, partition));
         }
@@ -91,29 +96,29 @@ impl Outbox {
 }
 
 /// The result for a partition that a response leaves out.
-pub(super) const UNANSWERED: RemoteError = RemoteError::Code(ResponseError::RequestTimedOut);
+pub(super) const NO_RESPONSE: RemoteError = RemoteError::Code(ResponseError::RequestTimedOut);
 
-impl Ask {
-    fn lane(&self) -> u8 {
+impl PartitionRequest {
+    fn kind(&self) -> u8 {
         match self {
-            Ask::Append(_) => 0,
-            Ask::Mark { .. } => 1,
-            Ask::End => 2,
+            PartitionRequest::Append(_) => 0,
+            PartitionRequest::Mark { .. } => 1,
+            PartitionRequest::End => 2,
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Ask::Append(batch) => ENTRY_BYTES + batch.len(),
-            Ask::Mark { markers, .. } => ENTRY_BYTES * markers.count,
-            Ask::End => ENTRY_BYTES,
+            PartitionRequest::Append(batch) => ENTRY_BYTES + batch.len(),
+            PartitionRequest::Mark { markers, .. } => ENTRY_BYTES * markers.count,
+            PartitionRequest::End => ENTRY_BYTES,
         }
     }
 }
 
-impl Delivery {
+impl Dispatcher {
     pub async fn run(mut self) {
-        let mut lanes = BTreeMap::<LaneKey, Lane>::new();
+        let mut queues = BTreeMap::<QueueKey, RequestQueue>::new();
         let mut requests = JoinSet::new();
         let mut arrived = Vec::new();
         loop {
@@ -121,8 +126,8 @@ impl Delivery {
                 biased;
                 Some(ended) = requests.join_next() => match ended {
                     Ok((key, session)) => {
-                        let lane = lanes.entry(key).or_default();
-                        (lane.session, lane.is_busy) = (session, false);
+                        let queue = queues.entry(key).or_default();
+                        (queue.session, queue.is_busy) = (session, false);
                     }
                     Err(error) => pass_on_panic(Err(error)),
                 },
@@ -130,25 +135,26 @@ impl Delivery {
             }
             arrived.extend(std::iter::from_fn(|| self.jobs.try_recv().ok()));
             for (broker, job) in arrived.drain(..) {
-                lanes.entry((broker, job.ask.lane())).or_default().waiting.push_back(job);
+                queues.entry((broker, job.ask.kind())).or_default().waiting.push_back(job);
             }
-            for (&key, lane) in lanes.iter_mut().filter(|(_, lane)| !lane.is_busy && !lane.waiting.is_empty())
+            for (&key, queue) in
+                queues.iter_mut().filter(|(_, queue)| !queue.is_busy && !queue.waiting.is_empty())
             {
                 let remote = remote_of(&self.links, &self.name);
-                let jobs = lane.take();
-                let mut session = lane.session.take();
-                lane.is_busy = true;
+                let jobs = queue.take();
+                let mut session = queue.session.take();
+                queue.is_busy = true;
                 requests.spawn(async move {
                     deliver(remote, key.0, &mut session, jobs).await;
                     (key, session)
                 });
             }
-            lanes.retain(|_, lane| lane.is_busy || lane.session.as_ref().is_some_and(|it| !it.is_dead()));
+            queues.retain(|_, queue| queue.is_busy || queue.session.as_ref().is_some_and(|it| !it.is_dead()));
         }
     }
 }
 
-impl Lane {
+impl RequestQueue {
     /// Takes the jobs of the next request; at least one.
     fn take(&mut self) -> Vec<Job> {
         let mut bytes = 0;
@@ -162,7 +168,7 @@ impl Lane {
     }
 }
 
-/// Sends jobs of one kind in one request, and answers them.
+/// Sends jobs of one kind in one request, and passes each its response.
 async fn deliver(
     remote: Result<Arc<Remote>, RemoteError>,
     broker: i32,
@@ -171,7 +177,7 @@ async fn deliver(
 ) {
     let responses = async {
         let remote = remote?;
-        if matches!(jobs[0].ask, Ask::End) {
+        if matches!(jobs[0].ask, PartitionRequest::End) {
             let partitions: Vec<_> = jobs.iter().map(|job| (&*job.topic, job.partition)).collect();
             let ends = remote.list_offsets(&partitions, LATEST, Isolation::Uncommitted).await;
             return Ok(ends.into_iter().map(|end| end.map(|end| Offset(end.offset))).collect());
@@ -180,7 +186,8 @@ async fn deliver(
             Some(open) => open,
             None => remote.connect(broker).await?,
         };
-        let is_late = |job: &Job| matches!(job.ask, Ask::Mark { until, .. } if Instant::now() >= until);
+        let is_late =
+            |job: &Job| matches!(job.ask, PartitionRequest::Mark { until, .. } if Instant::now() >= until);
         // The task of an ended leadership waits for no response.
         for job in jobs.extract_if(.., |job| job.response.is_closed() || is_late(job)) {
             let late = RemoteError::unreachable(open.address(), "the request could not be sent in time");
@@ -188,11 +195,11 @@ async fn deliver(
         }
         let responses = match jobs.first().map(|job| &job.ask) {
             None => Vec::new(),
-            Some(Ask::Append(_)) => append(&open, &jobs).await?,
+            Some(PartitionRequest::Append(_)) => append(&open, &jobs).await?,
             Some(_) => mark(&open, &jobs).await?,
         };
         *session = Some(open);
-        Ok::<Vec<Answer>, RemoteError>(responses)
+        Ok::<Vec<PartitionResponse>, RemoteError>(responses)
     };
     let responses = responses.await.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
     for (job, response) in jobs.into_iter().zip(responses) {
@@ -200,10 +207,10 @@ async fn deliver(
     }
 }
 
-async fn append(session: &Session, jobs: &[Job]) -> Result<Vec<Answer>, RemoteError> {
+async fn append(session: &Session, jobs: &[Job]) -> Result<Vec<PartitionResponse>, RemoteError> {
     let mut topics = BTreeMap::<&str, Vec<PartitionProduceData>>::new();
     for job in jobs {
-        let Ask::Append(batch) = &job.ask else { continue };
+        let PartitionRequest::Append(batch) = &job.ask else { continue };
         let data =
             PartitionProduceData::default().with_index(job.partition).with_records(Some(batch.clone()));
         topics.entry(&job.topic).or_default().push(data);
@@ -219,20 +226,20 @@ async fn append(session: &Session, jobs: &[Job]) -> Result<Vec<Answer>, RemoteEr
     let mut responses = BTreeMap::new();
     for topic in &response.responses {
         for one in &topic.partition_responses {
-            let answer = RemoteError::check(one.error_code).map(|()| Offset(one.base_offset));
-            responses.insert((topic.name.as_str(), one.index), answer);
+            let appended = RemoteError::check(one.error_code).map(|()| Offset(one.base_offset));
+            responses.insert((topic.name.as_str(), one.index), appended);
         }
     }
     Ok(jobs
         .iter()
-        .map(|job| responses.remove(&(&*job.topic, job.partition)).unwrap_or(Err(UNANSWERED)))
+        .map(|job| responses.remove(&(&*job.topic, job.partition)).unwrap_or(Err(NO_RESPONSE)))
         .collect())
 }
 
-async fn mark(session: &Session, jobs: &[Job]) -> Result<Vec<Answer>, RemoteError> {
+async fn mark(session: &Session, jobs: &[Job]) -> Result<Vec<PartitionResponse>, RemoteError> {
     let mut wanted = Vec::new();
     for job in jobs {
-        let Ask::Mark { markers, .. } = job.ask else { continue };
+        let PartitionRequest::Mark { markers, .. } = job.ask else { continue };
         wanted.push((&*job.topic, job.partition, markers));
     }
     let written = session.write_markers(&wanted).await?;

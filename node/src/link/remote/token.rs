@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 /// Time limit for the identity provider's response.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// Largest answer.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Largest response.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Longest time for which a token is used for new connections.
 const REUSE_MAX: Duration = Duration::from_secs(300);
-/// Lifetime of a token whose answer names none.
+/// Lifetime of a token whose response names none.
 const LIFETIME_DEFAULT_S: u64 = 60;
 
 /// The last token of a link, and the time until which it is used.
@@ -48,7 +48,7 @@ impl Tokens {
         let asked = Instant::now();
         let response = async {
             let client = context.access.provider_client().await?;
-            client.post_form(url, &login, form, ANSWER_BYTES_MAX).await
+            client.post_form(url, &login, form, RESPONSE_BYTES_MAX).await
         };
         let response = tokio::time::timeout(TIMEOUT, response).await;
         let response = response.map_err(|_| format!("{address} did not respond within {TIMEOUT:?}"))??;

@@ -1,4 +1,4 @@
-//! Forming a new cluster: all listed nodes must answer, and have the same list.
+//! Forming a new cluster: all listed nodes must respond, and have the same list.
 
 use super::{ASK_AGAIN, ASK_AGAIN_MAX, PROBE_DEADLINE};
 use crate::context::Context;
@@ -17,7 +17,7 @@ const PROBLEM: &str = "majority:forming";
 
 /// State of the listed nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Listed {
+pub enum FormationState {
     /// None of them belongs to a cluster yet.
     New,
     /// This node is a member of the cluster that they have formed.
@@ -26,15 +26,15 @@ pub enum Listed {
     Elsewhere { cluster: String },
 }
 
-/// Waits until every other listed node has answered.
-pub async fn wait_for_answers(
+/// Waits until every other listed node has responded.
+pub async fn wait_for_responses(
     context: &Arc<Context>,
     members: &BTreeMap<u64, String>,
-) -> Result<Listed, RunError> {
+) -> Result<FormationState, RunError> {
     let directory = context.store.directory_id().to_string();
     let forming = context.config.form_cluster.as_ref().map(ToString::to_string).unwrap_or_default();
     let mut missing: BTreeSet<u64> = members.keys().copied().filter(|id| *id != context.id.0).collect();
-    let mut listed = Listed::New;
+    let mut listed = FormationState::New;
     let mut pause = ASK_AGAIN;
     let started = tokio::time::Instant::now();
     while !missing.is_empty() {
@@ -50,12 +50,12 @@ pub async fn wait_for_answers(
             match reply {
                 Ok(reply) => {
                     match check_reply(&reply, id, addr, &directory, &forming, context.id)? {
-                        Listed::New => {}
-                        found @ Listed::Elsewhere { .. } => {
+                        FormationState::New => {}
+                        found @ FormationState::Elsewhere { .. } => {
                             context.problems.clear(PROBLEM);
                             return Ok(found);
                         }
-                        Listed::Formed => listed = Listed::Formed,
+                        FormationState::Formed => listed = FormationState::Formed,
                     }
                     missing.remove(&id);
                 }
@@ -87,7 +87,7 @@ fn check_reply(
     directory: &str,
     forming: &str,
     me: BrokerId,
-) -> Result<Listed, RunError> {
+) -> Result<FormationState, RunError> {
     if reply.broker_id != id {
         return Err(RunError::Config(format!(
             "form.cluster says that node {id} is at {addr}, but node {} responds there",
@@ -98,7 +98,7 @@ fn check_reply(
         return Err(RunError::WipedNode { id: me, cluster: reply.cluster_id.clone() });
     }
     if reply.has_state && !reply.asker_is_member && !reply.cluster_id.is_empty() {
-        return Ok(Listed::Elsewhere { cluster: reply.cluster_id.clone() });
+        return Ok(FormationState::Elsewhere { cluster: reply.cluster_id.clone() });
     }
     // Two different lists would form two clusters.
     if !reply.has_state && !reply.forming.is_empty() && reply.forming != forming {
@@ -107,7 +107,7 @@ fn check_reply(
             reply.forming
         )));
     }
-    Ok(if reply.has_state { Listed::Formed } else { Listed::New })
+    Ok(if reply.has_state { FormationState::Formed } else { FormationState::New })
 }
 
 #[cfg(test)]
@@ -115,14 +115,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_tells_a_new_cluster_from_one_that_exists() {
+    fn a_response_tells_a_new_cluster_from_one_that_exists() {
         let check = |reply: &ProbeReply| check_reply(reply, 1, "a:1", "mine", "1=a:1,2=b:1", BrokerId(2));
         let new = ProbeReply { broker_id: 1, forming: "1=a:1,2=b:1".into(), ..ProbeReply::default() };
-        assert_eq!(check(&new).unwrap(), Listed::New);
+        assert_eq!(check(&new).unwrap(), FormationState::New);
         let formed = ProbeReply { has_state: true, cluster_id: "c".into(), ..new.clone() };
-        assert_eq!(check(&formed).unwrap(), Listed::Elsewhere { cluster: "c".into() });
+        assert_eq!(check(&formed).unwrap(), FormationState::Elsewhere { cluster: "c".into() });
         let member = ProbeReply { asker_is_member: true, ..formed.clone() };
-        assert_eq!(check(&member).unwrap(), Listed::Formed);
+        assert_eq!(check(&member).unwrap(), FormationState::Formed);
         let wiped = ProbeReply { asker_directory: "lost".into(), ..member.clone() };
         assert!(matches!(check(&wiped), Err(RunError::WipedNode { .. })));
         for wrong in

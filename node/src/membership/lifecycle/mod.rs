@@ -6,7 +6,7 @@
 //! has Raft state → starts as the member that it was; addresses in both flags only help to find the others
 //!                  (except when it never finished joining: then it asks again, even without the flag)
 //! empty          → all listed nodes must      → asks the leader for admission; it is
-//!                  answer, and none may know    refused when its id is known with
+//!                  respond, and none may know   refused when its id is known with
 //!                  this id with another         another directory, otherwise it is
 //!                  directory; the lowest id     added as a learner
 //!                  initialises Raft. If they
@@ -14,7 +14,7 @@
 //!                  joins that
 //! ```
 //!
-//! * `claim`, `standing`: is another process this node, or another copy of its directory newer?
+//! * `claim`, `registration_state`: is another process this node, or another copy of its directory newer?
 //! * `forming`, `joining`: the two ways into a cluster;
 //! * `registration`: this process as the current incarnation of its node, until another one takes its place;
 //! * `lost_metadata`: a member whose Raft files are damaged, missing or old;
@@ -39,7 +39,7 @@ mod joining;
 mod listeners;
 mod lost_metadata;
 mod registration;
-mod standing;
+mod registration_state;
 
 pub use address::report_address;
 pub use claim::{note_older_copy, succeed};
@@ -49,7 +49,7 @@ pub use registration::{holds_registration, register, wait_until_replaced};
 
 use crate::context::Context;
 use crate::error::{RunError, ServeError};
-use forming::Listed;
+use forming::FormationState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,7 +82,7 @@ impl RaftGate {
 
 /// How a node enters its cluster.
 #[derive(Debug, PartialEq, Eq)]
-enum Entry {
+enum EntryMode {
     /// Starts as the member that it was.
     Member,
     Form(BTreeMap<u64, String>),
@@ -91,9 +91,9 @@ enum Entry {
     Unknown,
 }
 
-/// Facts known at startup, from which the [`Entry`] follows.
+/// Facts known at startup, from which the [`EntryMode`] follows.
 #[derive(Clone, Debug, Default)]
-struct Start {
+struct StartupFacts {
     has_state: bool,
     /// The cluster to which the directory is bound.
     cluster: Option<Uuid>,
@@ -105,21 +105,21 @@ struct Start {
     joining: Vec<String>,
 }
 
-impl Start {
-    fn entry(self) -> Entry {
+impl StartupFacts {
+    fn entry(self) -> EntryMode {
         // If its Raft state is gone, it gets that from the others.
         if self.cluster.is_some() {
-            return Entry::Member;
+            return EntryMode::Member;
         }
         // The Raft state of a joining node does not make it a member, whatever the flags say.
         if self.has_state && self.joining.is_empty() && (self.form.is_some() || self.join.is_empty()) {
-            return Entry::Member;
+            return EntryMode::Member;
         }
         match self.form {
-            Some(members) if !self.has_state && self.joining.is_empty() => Entry::Form(members),
-            _ if !self.join.is_empty() => Entry::Join(self.join),
-            _ if !self.joining.is_empty() => Entry::Join(self.joining),
-            _ => Entry::Unknown,
+            Some(members) if !self.has_state && self.joining.is_empty() => EntryMode::Form(members),
+            _ if !self.join.is_empty() => EntryMode::Join(self.join),
+            _ if !self.joining.is_empty() => EntryMode::Join(self.joining),
+            _ => EntryMode::Unknown,
         }
     }
 }
@@ -130,7 +130,7 @@ pub async fn enter(context: &Arc<Context>, gate: &RaftGate, has_state: bool) -> 
     let config = &context.config;
     let form = config.form_cluster.as_ref();
     let form = form.map(|members| members.0.iter().map(|(id, addr)| (id.0, addr.to_string())).collect());
-    let start = Start {
+    let start = StartupFacts {
         has_state,
         cluster: context.store.cluster_id(),
         form,
@@ -138,36 +138,36 @@ pub async fn enter(context: &Arc<Context>, gate: &RaftGate, has_state: bool) -> 
         joining: joining::joining(context)?,
     };
     let entry = start.entry();
-    context.raft.hold_elections(matches!(entry, Entry::Member));
+    context.raft.hold_elections(matches!(entry, EntryMode::Member));
     match entry {
-        Entry::Member => {
+        EntryMode::Member => {
             claim::claim(context, claim::PATIENCE).await?;
             gate.open();
             context.raft.hold_elections(false);
             Ok(())
         }
-        Entry::Form(members) => {
+        EntryMode::Form(members) => {
             if !members.contains_key(&context.id.0) {
                 return Err(RunError::Config(format!(
                     "form.cluster does not name this node ({})",
                     context.id
                 )));
             }
-            let listed = forming::wait_for_answers(context, &members).await?;
-            if let Listed::Elsewhere { cluster } = listed {
+            let listed = forming::wait_for_responses(context, &members).await?;
+            if let FormationState::Elsewhere { cluster } = listed {
                 tracing::info!("the nodes of form.cluster have formed cluster {cluster} already; joining it");
                 let others = members.into_iter().filter(|(id, _)| *id != context.id.0);
                 return joining::join(context, gate, &others.map(|(_, addr)| addr).collect::<Vec<_>>()).await;
             }
             gate.open();
-            if listed == Listed::New && members.keys().next() == Some(&context.id.0) {
+            if listed == FormationState::New && members.keys().next() == Some(&context.id.0) {
                 tracing::info!(nodes = members.len(), "forming a new cluster");
                 context.raft.initialize(members).await.map_err(|error| RunError::Raft(error.to_string()))?;
             }
             Ok(())
         }
-        Entry::Join(members) => joining::join(context, gate, &members).await,
-        Entry::Unknown => Err(RunError::Config(NO_CLUSTER.to_owned())),
+        EntryMode::Join(members) => joining::join(context, gate, &members).await,
+        EntryMode::Unknown => Err(RunError::Config(NO_CLUSTER.to_owned())),
     }
 }
 
@@ -217,27 +217,40 @@ mod tests {
     fn a_node_that_stopped_while_joining_resumes_joining_whatever_its_flags_say() {
         let nodes = |text: &str| vec![text.to_owned()];
         let members = BTreeMap::from([(1, "a:1".to_owned())]);
-        let crashed = Start { has_state: true, joining: nodes("a:1"), ..Start::default() };
-        assert_eq!(crashed.clone().entry(), Entry::Join(nodes("a:1")));
-        assert_eq!(Start { join: nodes("b:1"), ..crashed.clone() }.entry(), Entry::Join(nodes("b:1")));
+        let crashed = StartupFacts { has_state: true, joining: nodes("a:1"), ..StartupFacts::default() };
+        assert_eq!(crashed.clone().entry(), EntryMode::Join(nodes("a:1")));
+        assert_eq!(
+            StartupFacts { join: nodes("b:1"), ..crashed.clone() }.entry(),
+            EntryMode::Join(nodes("b:1"))
+        );
         let form = Some(members.clone());
-        assert_eq!(Start { form: form.clone(), ..crashed.clone() }.entry(), Entry::Join(nodes("a:1")));
-        assert_eq!(Start { has_state: false, ..crashed.clone() }.entry(), Entry::Join(nodes("a:1")));
-        let listed = Start { has_state: false, form: form.clone(), ..crashed.clone() };
+        assert_eq!(
+            StartupFacts { form: form.clone(), ..crashed.clone() }.entry(),
+            EntryMode::Join(nodes("a:1"))
+        );
+        assert_eq!(
+            StartupFacts { has_state: false, ..crashed.clone() }.entry(),
+            EntryMode::Join(nodes("a:1"))
+        );
+        let listed = StartupFacts { has_state: false, form: form.clone(), ..crashed.clone() };
         assert_eq!(
             listed.entry(),
-            Entry::Join(nodes("a:1")),
+            EntryMode::Join(nodes("a:1")),
             "the listed nodes had formed a cluster already"
         );
 
         let cluster = Some(Uuid::from_u128(1));
-        assert_eq!(Start { cluster, ..crashed.clone() }.entry(), Entry::Member, "it was admitted");
-        assert_eq!(Start { cluster, has_state: false, ..crashed }.entry(), Entry::Member);
+        assert_eq!(StartupFacts { cluster, ..crashed.clone() }.entry(), EntryMode::Member, "it was admitted");
+        assert_eq!(StartupFacts { cluster, has_state: false, ..crashed }.entry(), EntryMode::Member);
 
-        let formed = Start { has_state: true, ..Start::default() };
-        assert_eq!(formed.clone().entry(), Entry::Member, "a node of a new cluster that has no leader yet");
-        assert_eq!(Start { form: form.clone(), ..formed }.entry(), Entry::Member);
-        assert_eq!(Start { form, ..Start::default() }.entry(), Entry::Form(members));
-        assert_eq!(Start::default().entry(), Entry::Unknown);
+        let formed = StartupFacts { has_state: true, ..StartupFacts::default() };
+        assert_eq!(
+            formed.clone().entry(),
+            EntryMode::Member,
+            "a node of a new cluster that has no leader yet"
+        );
+        assert_eq!(StartupFacts { form: form.clone(), ..formed }.entry(), EntryMode::Member);
+        assert_eq!(StartupFacts { form, ..StartupFacts::default() }.entry(), EntryMode::Form(members));
+        assert_eq!(StartupFacts::default().entry(), EntryMode::Unknown);
     }
 }

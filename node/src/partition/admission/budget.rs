@@ -13,17 +13,17 @@ const REQUEST_MS_MAX: u64 = 750;
 
 /// How much of a batch one attempt decompresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effort {
+pub(super) enum DecompressionLimit {
     /// As much as a worker of the runtime may.
     Quick,
     Full,
 }
 
-impl Effort {
+impl DecompressionLimit {
     pub fn limit_bytes(self) -> Option<usize> {
         match self {
-            Effort::Quick => Some(QUICK_BATCH_BYTES),
-            Effort::Full => None,
+            DecompressionLimit::Quick => Some(QUICK_BATCH_BYTES),
+            DecompressionLimit::Full => None,
         }
     }
 }
@@ -56,8 +56,8 @@ impl DecompressionBudget {
     }
 
     /// Whether an attempt must leave the runtime's workers.
-    pub fn is_costly(&self, effort: Effort) -> bool {
-        effort == Effort::Full || self.spent_bytes > QUICK_REQUEST_BYTES
+    pub fn is_costly(&self, decompression_limit: DecompressionLimit) -> bool {
+        decompression_limit == DecompressionLimit::Full || self.spent_bytes > QUICK_REQUEST_BYTES
     }
 
     /// Starts the request's time limit, unless it runs already.
@@ -70,8 +70,8 @@ impl DecompressionBudget {
     }
 
     /// Counts an attempt that has failed, as if it had decompressed all that it was allowed to.
-    pub fn spend_all_of(&mut self, effort: Effort) {
-        self.spend(effort.limit_bytes().unwrap_or(REQUEST_BYTES_MAX));
+    pub fn spend_all_of(&mut self, decompression_limit: DecompressionLimit) {
+        self.spend(decompression_limit.limit_bytes().unwrap_or(REQUEST_BYTES_MAX));
     }
 }
 
@@ -82,19 +82,19 @@ mod tests {
     #[test]
     fn a_request_leaves_the_workers_for_one_large_batch_or_many_small_ones() {
         let mut budget = DecompressionBudget::default();
-        assert!(budget.is_costly(Effort::Full));
+        assert!(budget.is_costly(DecompressionLimit::Full));
         budget.spend(QUICK_REQUEST_BYTES);
-        assert!(!budget.is_costly(Effort::Quick));
+        assert!(!budget.is_costly(DecompressionLimit::Quick));
         budget.spend(1);
-        assert!(budget.is_costly(Effort::Quick));
+        assert!(budget.is_costly(DecompressionLimit::Quick));
     }
 
     #[test]
     fn a_failed_full_attempt_postpones_all_further_batches() {
         let mut budget = DecompressionBudget::default();
-        budget.spend_all_of(Effort::Quick);
+        budget.spend_all_of(DecompressionLimit::Quick);
         assert_eq!(budget.check(Acks::All, 0), Ok(()));
-        budget.spend_all_of(Effort::Full);
+        budget.spend_all_of(DecompressionLimit::Full);
         assert!(budget.check(Acks::All, 0).is_err());
         assert!(budget.check(Acks::None, 0).is_err());
     }

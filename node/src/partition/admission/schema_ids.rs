@@ -4,7 +4,7 @@
 //! node, so an id is refused only by an image that has caught up with Raft since the request arrived. The request's
 //! connection is not read meanwhile, which keeps its batches in order and bounds what waits.
 
-use super::budget::Effort;
+use super::budget::DecompressionLimit;
 use super::{BatchCheck, ProduceScope, Verdict};
 use crate::error::ServeError;
 use crate::registry::key;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_metadata::Topic;
 use strandline_metadata::configs::{SubjectNameStrategy, checks_schema_ids};
 use strandline_metadata::registry::{DEFAULT_CONTEXT, Registry, SchemaKey, SchemaKind, Subject};
-use strandline_record::{RecordPart, SchemaId, SchemaIdJudge};
+use strandline_record::{RecordPart, SchemaId, SchemaIdPolicy};
 use strandline_storage::CheckedBatches;
 
 /// Longest time for which a request, and with it its connection, waits for the image to catch up.
@@ -48,9 +48,13 @@ enum ImageCheck {
 
 impl BatchCheck<'_> {
     /// Checks the records with their schema ids. At an unknown id it lets the image catch up, and checks them again.
-    pub(super) async fn check_with_schema_ids(&self, effort: Effort, scope: &mut ProduceScope) -> Verdict {
+    pub(super) async fn check_with_schema_ids(
+        &self,
+        decompression_limit: DecompressionLimit,
+        scope: &mut ProduceScope,
+    ) -> Verdict {
         loop {
-            let batches = match self.check_by_image(effort) {
+            let batches = match self.check_by_image(decompression_limit) {
                 ImageCheck::Final(verdict) => return verdict,
                 ImageCheck::UnknownId(batches) => batches,
             };
@@ -59,7 +63,7 @@ impl BatchCheck<'_> {
                 CatchUp::Failed(retry) => return Verdict::Doubtful(batches, retry.clone()),
                 CatchUp::NotTried => {}
             }
-            if let Err(retry) = self.partition.check_leads(self.offer.leader_epoch) {
+            if let Err(retry) = self.partition.check_leads(self.incoming.leader_epoch) {
                 return Verdict::Doubtful(batches, retry);
             }
             scope.room = None;
@@ -81,10 +85,10 @@ impl BatchCheck<'_> {
         CatchUp::Failed(ServeError::ClusterNotReady(why.to_owned()))
     }
 
-    fn check_by_image(&self, effort: Effort) -> ImageCheck {
+    fn check_by_image(&self, decompression_limit: DecompressionLimit) -> ImageCheck {
         let image = self.partition.context.image();
         let Some(topic) = image.topics.get(&self.partition.tp.topic) else {
-            return ImageCheck::Final(Verdict::of(self.check_records(None, effort)));
+            return ImageCheck::Final(Verdict::of(self.check_records(None, decompression_limit)));
         };
         let accepted_ids = &self.partition.admission.accepted_ids;
         // Taken rather than locked, so that a large batch delays no other.
@@ -92,10 +96,11 @@ impl BatchCheck<'_> {
         if accepted.index != image.index {
             accepted = AcceptedIds { index: image.index, ..AcceptedIds::default() };
         }
-        let mut judge = Judge { registry: &image.registry, topic, accepted, refused: BTreeMap::new() };
-        let checked = self.check_records(Some(&mut judge), effort);
-        *accepted_ids.lock() = judge.accepted;
-        let met_unknown_id = !judge.refused.is_empty();
+        let mut validator =
+            SchemaIdValidator { registry: &image.registry, topic, accepted, refused: BTreeMap::new() };
+        let checked = self.check_records(Some(&mut validator), decompression_limit);
+        *accepted_ids.lock() = validator.accepted;
+        let met_unknown_id = !validator.refused.is_empty();
         match checked {
             Ok(batches) if met_unknown_id => ImageCheck::UnknownId(batches),
             checked => ImageCheck::Final(Verdict::of(checked)),
@@ -103,8 +108,8 @@ impl BatchCheck<'_> {
     }
 }
 
-/// Judges the ids of one batch.
-struct Judge<'a> {
+/// Validates the schema ids of one batch.
+struct SchemaIdValidator<'a> {
     registry: &'a Registry,
     topic: &'a Topic,
     accepted: AcceptedIds,
@@ -112,12 +117,12 @@ struct Judge<'a> {
     refused: BTreeMap<(usize, SchemaId), String>,
 }
 
-impl SchemaIdJudge for Judge<'_> {
+impl SchemaIdPolicy for SchemaIdValidator<'_> {
     fn checks(&self, part: RecordPart) -> bool {
         checks_schema_ids(&self.topic.configs, part)
     }
 
-    fn judge(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String> {
+    fn validate(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String> {
         if self.accepted.ids[part as usize].contains(&id) {
             return Ok(());
         }
@@ -135,7 +140,7 @@ impl SchemaIdJudge for Judge<'_> {
     }
 }
 
-impl Judge<'_> {
+impl SchemaIdValidator<'_> {
     fn look_up(&self, part: RecordPart, id: SchemaId) -> Result<(), String> {
         let topic = &self.topic.name;
         let name = part.as_str();
@@ -152,7 +157,7 @@ impl Judge<'_> {
                 keys.any(|key| &*key.context == DEFAULT_CONTEXT && is_accepted(key.id))
             }
         };
-        // The producer may have no right to see the schema, so the reason tells nothing about it.
+        // The producer may have no permission to see the schema, so the reason tells nothing about it.
         let subject = match strategy {
             _ if accepted => return Ok(()),
             SubjectNameStrategy::Topic => format!("subject '{topic}-{name}'"),

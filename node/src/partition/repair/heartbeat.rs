@@ -1,4 +1,4 @@
-//! Tells the controller which replicas lack records, so that whole ones lead meanwhile.
+//! Tells the controller which replicas lack records, so that complete replicas lead meanwhile.
 
 use crate::partition::broker::Broker;
 use std::collections::BTreeSet;

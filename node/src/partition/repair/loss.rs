@@ -165,7 +165,7 @@ impl Repairer<'_> {
     async fn settle(&self, give_up: &[LostOffsets]) -> Result<RepairRangesReply, String> {
         let partition = self.partition;
         let examined = partition.on_disk(|log| {
-            log.examine_holes();
+            log.recheck_damaged_ranges();
             Ok(())
         });
         examined.await.map_err(|error| error.to_string())?;

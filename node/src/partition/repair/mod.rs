@@ -45,20 +45,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Rounds that a node has under way.
 const ROUNDS_MAX: usize = 4;
 
-/// The turns of a node's partitions at repairs.
+/// Limits the rounds of repair that a node's partitions run at once.
 #[derive(Debug)]
-pub(super) struct RepairTurns(Semaphore);
+pub(super) struct RepairPermits(Semaphore);
 
-impl Default for RepairTurns {
+impl Default for RepairPermits {
     fn default() -> Self {
-        RepairTurns(Semaphore::new(ROUNDS_MAX))
+        RepairPermits(Semaphore::new(ROUNDS_MAX))
     }
 }
 
 /// The partition's side: only these methods see its state.
 impl Partition {
     /// Starts the repair of ranges that the log has found since the last call.
-    pub(super) fn tend_ranges(&self, state: &mut State) {
+    pub(super) fn repair_new_ranges(&self, state: &mut State) {
         let ranges = self.log.damaged_ranges();
         if ranges.is_empty() || state.stopped {
             return;
@@ -125,7 +125,7 @@ impl Partition {
     pub(super) fn range_error(&self, offsets: Range<Offset>) -> ServeError {
         self.event(|state, deferred| {
             deferred.skips_tick = true;
-            self.tend_ranges(state);
+            self.repair_new_ranges(state);
         });
         let known = self.damaged_ranges().into_iter().find(|known| known.offsets.contains(&offsets.start));
         let range = known.unwrap_or(DamagedRange { offsets, state: RangeState::Copying });
@@ -178,7 +178,7 @@ async fn keep_repairing(partition: &Partition, due: &Notify) {
     }
 }
 
-/// The right to change the damaged ranges of a log. The task and an operator's order take turns at it.
+/// Exclusive access to the damaged ranges of a log. The task and an operator's order take turns at it.
 struct Repairer<'a> {
     partition: &'a Partition,
     _exclusive: MutexGuard<'a, ()>,
@@ -197,9 +197,9 @@ impl<'a> Repairer<'a> {
         let Some(agreed) = image.partition(partition.tp) else { return Vec::new() };
         let mut sources = Source::all(partition, &image, agreed);
         // The gap of an accepted loss is copied only where no source has the records.
-        for takes_loss in [false, true] {
+        for accepts_loss in [false, true] {
             for source in &mut sources {
-                self.copy_from(source, takes_loss).await;
+                self.copy_from(source, accepts_loss).await;
             }
         }
         let surveyed = Survey::new(partition, sources, &image, agreed).run().await;
@@ -209,12 +209,12 @@ impl<'a> Repairer<'a> {
         surveyed
     }
 
-    async fn copy_from(&self, source: &mut Source, takes_loss: bool) {
+    async fn copy_from(&self, source: &mut Source, accepts_loss: bool) {
         let partition = self.partition;
         let mut from = Offset::ZERO;
         while source.responds() && partition.log.damaged_ranges().iter().any(|range| range.end > from) {
             let before = from;
-            if let Err(error) = self.copy_segment(source, &mut from, takes_loss).await {
+            if let Err(error) = self.copy_segment(source, &mut from, accepts_loss).await {
                 tracing::debug!(partition = %partition.tp, %source, %error, "cannot use a copy of damaged records");
                 source.unusable = Some(error.to_string());
             }
@@ -224,16 +224,16 @@ impl<'a> Repairer<'a> {
         }
     }
 
-    /// Mends the next damaged segment from `from` on as far as the source allows, and moves `from` past it.
+    /// Repairs the next damaged segment from `from` on as far as the source allows, and moves `from` past it.
     async fn copy_segment(
         &self,
         source: &mut Source,
         from: &mut Offset,
-        takes_loss: bool,
+        accepts_loss: bool,
     ) -> Result<(), RepairError> {
         let partition = self.partition;
         let first = *from;
-        let Some(mut repair) = partition.on_disk(move |log| log.begin_repair(first, takes_loss)).await?
+        let Some(mut repair) = partition.on_disk(move |log| log.begin_repair(first, accepts_loss)).await?
         else {
             return Ok(());
         };

@@ -32,7 +32,7 @@ pub(super) struct Source {
     pub node: Option<BrokerId>,
     /// Whether the node runs a release without the call.
     pub is_old: bool,
-    /// The reason why its batches have not mended the log.
+    /// The reason why its batches have not repaired the log.
     pub unusable: Option<String>,
     /// The failure after which this round does not ask it again.
     silence: Option<String>,
@@ -227,7 +227,7 @@ pub(super) fn addressed(
     Ok(TopicPartition { topic: TopicId(topic), partition: PartitionId(partition) })
 }
 
-/// Answers another replica from this node's log, whatever its role.
+/// Responds to another replica from this node's log, whatever its role.
 pub async fn read_range(context: &Context, request: ReadRangeRequest) -> Result<ReadRangeReply, Status> {
     let tp = addressed(context, request.broker_id, &request.topic_id, request.partition)?;
     let log = context.store.get(tp).ok_or_else(|| Status::unavailable("it has not opened the log"))?;
@@ -253,7 +253,7 @@ fn read_log(
     }
     // Logs with different epochs at an offset differ in all later ones too (KIP-101).
     if from >= end || own_epoch != Some(epoch) {
-        let why = if log.damaged().is_some() { Outcome::Damaged } else { Outcome::NotReceived };
+        let why = if log.lost_end_mark().is_some() { Outcome::Damaged } else { Outcome::NotReceived };
         return Ok(lacks(why, offsets.end));
     }
     // Before the read, and `purged_to` after it, so that both hold for the batches.

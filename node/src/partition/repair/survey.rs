@@ -43,14 +43,14 @@ impl fmt::Display for RangeState {
 }
 
 /// The responses of all sources about the first part of a range.
-struct Part {
+struct RangePart {
     range: DamagedRange,
     has_copy: bool,
     /// The replicas whose logs end or diverge before it.
     not_received: BTreeSet<BrokerId>,
 }
 
-/// The questions of one round to its sources.
+/// The requests of one round to its sources.
 pub(super) struct Survey<'a> {
     partition: &'a Partition,
     sources: Vec<Source>,
@@ -88,7 +88,7 @@ impl<'a> Survey<'a> {
         surveyed
     }
 
-    async fn ask_all(&mut self, mut offsets: Range<Offset>) -> Part {
+    async fn ask_all(&mut self, mut offsets: Range<Offset>) -> RangePart {
         let mut state = RangeState::Lost;
         let mut not_received = BTreeSet::new();
         for source in &mut self.sources {
@@ -98,7 +98,11 @@ impl<'a> Survey<'a> {
                         Some(why) => format!("cannot use the copy of {source}: {why}"),
                         None => format!("{source} has a copy, which could not be used yet"),
                     });
-                    return Part { range: DamagedRange { offsets, state }, has_copy: true, not_received };
+                    return RangePart {
+                        range: DamagedRange { offsets, state },
+                        has_copy: true,
+                        not_received,
+                    };
                 }
                 RangeResponse::Lacks { until, why } => {
                     assert!(until > offsets.start, "{source} lacks no offset from {} on", offsets.start);
@@ -121,11 +125,11 @@ impl<'a> Survey<'a> {
                 "offsets count as lost although a source is silent"
             );
         }
-        Part { range: DamagedRange { offsets, state }, has_copy: false, not_received }
+        RangePart { range: DamagedRange { offsets, state }, has_copy: false, not_received }
     }
 
     /// Treats the log as having lost its end at `part`, if only replication can replace it. Returns whether it did.
-    fn cut_if_needed(&self, part: &Part) -> bool {
+    fn cut_if_needed(&self, part: &RangePart) -> bool {
         let partition = self.partition;
         let from = part.range.offsets.start;
         partition.lose_end_if(from, |newest, leader| {
@@ -136,7 +140,12 @@ impl<'a> Survey<'a> {
         })
     }
 
-    fn reason_to_cut(&self, part: &Part, newest: &Image, leader: Option<&Leader>) -> Option<&'static str> {
+    fn reason_to_cut(
+        &self,
+        part: &RangePart,
+        newest: &Image,
+        leader: Option<&Leader>,
+    ) -> Option<&'static str> {
         let from = part.range.offsets.start;
         if !self.is_current(from, newest) {
             return None;
@@ -158,7 +167,7 @@ impl<'a> Survey<'a> {
         let log = &self.partition.log;
         let newest = newest.partition(self.partition.tp);
         newest.is_some_and(|newest| newest.partition_epoch == self.agreed.partition_epoch)
-            && log.damaged().is_none()
+            && log.lost_end_mark().is_none()
             && log.damaged_ranges().iter().any(|range| range.contains(&from))
     }
 
@@ -171,7 +180,7 @@ impl<'a> Survey<'a> {
 
     /// Whether other replicas show that no earlier leader has acknowledged `part` either. The high watermark does not:
     /// after a restart or an unclean election it may be far behind.
-    fn was_never_replicated(&self, part: &Part) -> bool {
+    fn was_never_replicated(&self, part: &RangePart) -> bool {
         let Survey { partition, image, agreed, .. } = *self;
         if agreed.isr.iter().any(|id| part.not_received.contains(id)) {
             return true;

@@ -1,6 +1,6 @@
-//! Replication streams. A follower's broker opens one stream to each broker that leads partitions it follows,
-//! and all of those partitions share it ([`Fetcher`]). The leader's broker answers as data arrives
-//! ([`serve`], [`ReplicaSession`]).
+//! Replication streams. A follower's broker opens one stream to each broker that leads partitions it follows, and all
+//! of those partitions share it ([`Fetcher`]). The leader's broker responds as data arrives ([`serve`],
+//! [`ReplicaSession`]).
 //!
 //! ```text
 //! follower broker                          leader broker
@@ -25,10 +25,10 @@
 
 mod fetcher;
 mod frame;
+mod ready_queue;
 mod sender;
 mod server;
 mod session;
-mod turns;
 
 pub use fetcher::{Fetcher, Fetchers};
 pub use frame::PREFACE;

@@ -2,8 +2,8 @@
 //! concurrently, so that neither waits for the other.
 
 use super::frame::{Frame, FrameReader, FrameWriter, Limits};
+use super::ready_queue::ReadyQueue;
 use super::session::{MAX_MESSAGE_BYTES, ReplicaSession};
-use super::turns::Turns;
 use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
 use crate::context::throttle::Throttle;
@@ -28,7 +28,7 @@ const REFUSAL_DEADLINE: Duration = Duration::from_secs(1);
 /// Maximum partitions named in one message.
 const MAX_PARTITIONS: usize = 100_000;
 /// Maximum responses without data that wait for a follower that does not read them.
-const MAX_ANSWERS: usize = 2 * MAX_PARTITIONS;
+const MAX_PENDING_RESPONSES: usize = 2 * MAX_PARTITIONS;
 /// Maximum bytes of one partition in a message, so that a busy partition does not delay the others.
 const MAX_PARTITION_BYTES: usize = 1 << 20;
 /// Requests carry no batches.
@@ -50,8 +50,10 @@ pub async fn serve(broker: Arc<Broker>, io: BoxedIo) -> io::Result<()> {
     }
     let session = Arc::new(ReplicaSession::new(BrokerId(first.broker_id), BrokerEpoch(first.broker_epoch)));
     tracing::debug!(follower = %session.broker, "replication stream open");
-    let mut requests = Requests { broker: broker.clone(), session: session.clone(), seen: BTreeSet::new() };
-    let mut data = Data { broker, session, turns: Turns::default(), copied: BTreeMap::new() };
+    let mut requests =
+        RequestReader { broker: broker.clone(), session: session.clone(), seen: BTreeSet::new() };
+    let mut data =
+        ResponseWriter { broker, session, ready_queue: ReadyQueue::default(), copied: BTreeMap::new() };
     tokio::select! {
         biased;
         ended = requests.take_in(first, &mut reader) => ended,
@@ -79,14 +81,14 @@ fn refused(context: &Context, first: &ReplicaFetch) -> Option<String> {
         .then(|| format!("this node belongs to cluster {mine}, the follower to cluster {}", first.cluster_id))
 }
 
-/// The follower's requests. When this is dropped, the partitions forget the stream.
-struct Requests {
+/// Reads the follower's requests. When this is dropped, the partitions forget the stream.
+struct RequestReader {
     broker: Arc<Broker>,
     session: Arc<ReplicaSession>,
     seen: BTreeSet<TopicPartition>,
 }
 
-impl Requests {
+impl RequestReader {
     async fn take_in<R: AsyncRead + Unpin>(
         &mut self,
         first: ReplicaFetch,
@@ -96,7 +98,9 @@ impl Requests {
         // Postponing a timer is cheaper than starting one for each message.
         let mut silence = pin!(sleep(SILENCE));
         while let Some(message) = next {
-            if message.partitions.len() > MAX_PARTITIONS || self.session.answers() > MAX_ANSWERS {
+            if message.partitions.len() > MAX_PARTITIONS
+                || self.session.pending_responses() > MAX_PENDING_RESPONSES
+            {
                 return Err(io::Error::other("the follower sends requests but does not read the responses"));
             }
             if message.broker_epoch != self.session.broker_epoch.0 {
@@ -123,12 +127,12 @@ impl Requests {
                 self.seen.insert(tp);
                 partition.replica_fetch(&self.session, fetch);
             }
-            None => self.session.answer(unknown(fetch)),
+            None => self.session.respond(unknown(fetch)),
         }
     }
 }
 
-impl Drop for Requests {
+impl Drop for RequestReader {
     fn drop(&mut self) {
         for tp in &self.seen {
             if let Some(partition) = self.broker.partition(*tp) {
@@ -150,15 +154,15 @@ fn unknown(fetch: &ReplicaFetchPartition) -> ReplicaDataPartition {
 }
 
 /// Builds messages whenever the connection has room for one.
-struct Data {
+struct ResponseWriter {
     broker: Arc<Broker>,
     session: Arc<ReplicaSession>,
-    turns: Turns,
+    ready_queue: ReadyQueue,
     /// Partitions that the follower copies as a new replica, with the size of their log when they were last sent.
     copied: BTreeMap<TopicPartition, u64>,
 }
 
-impl Data {
+impl ResponseWriter {
     async fn send_out<W: AsyncWrite + Unpin>(&mut self, writer: &mut FrameWriter<W>) -> io::Result<()> {
         // An empty message tells the follower that the stream is open.
         writer.send(&ReplicaData::default(), Vec::new()).await?;
@@ -182,7 +186,7 @@ impl Data {
 
     /// Waits until a partition has something to send, or may be copied again. Cancel safe.
     async fn wait(&self) {
-        let pause = self.turns.has_delayed().then(|| self.limit().pause().unwrap_or_default());
+        let pause = self.ready_queue.has_delayed().then(|| self.limit().pause().unwrap_or_default());
         tokio::select! {
             biased;
             () = self.session.changed() => {}
@@ -199,11 +203,11 @@ impl Data {
     /// Waits for the next message, and returns its head and its batches. Cancel safe.
     async fn next(&mut self) -> (ReplicaData, Vec<Bytes>) {
         loop {
-            if self.turns.is_empty() {
+            if self.ready_queue.is_empty() {
                 self.wait().await;
             }
             let ready = self.session.take();
-            self.turns.add(ready.partitions);
+            self.ready_queue.add(ready.partitions);
             let mut partitions = ready.responses;
             let mut batches = Vec::new();
             self.add_ready_partitions(&mut partitions, &mut batches);
@@ -218,20 +222,20 @@ impl Data {
         let broker = self.broker.clone();
         let image = broker.context().image();
         let limit = &broker.context().copying.sending;
-        self.turns.begin_message(limit);
+        self.ready_queue.begin_message(limit);
         let mut bytes = 0;
         while bytes < MAX_MESSAGE_BYTES {
-            let Some(tp) = self.turns.next(limit) else { break };
+            let Some(tp) = self.ready_queue.next(limit) else { break };
             let Some(partition) = broker.partition(tp) else { continue };
             let copies = super::copies(&image, tp, self.session.broker);
             if copies && limit.pause().is_some() && partition.may_delay_copy(&image, &self.session) {
-                self.turns.delay(tp);
+                self.ready_queue.delay(tp);
                 continue;
             }
             let room = MAX_PARTITION_BYTES.min(MAX_MESSAGE_BYTES - bytes);
             let Some((response, read)) = partition.take_replica_data(&self.session, room) else { continue };
             bytes += response.batch_bytes as usize;
-            self.turns.served(tp, response.batch_bytes as usize);
+            self.ready_queue.served(tp, response.batch_bytes as usize);
             if copies {
                 let (log_bytes, _) = partition.size_and_lag();
                 self.count_copied(tp, log_bytes, response.batch_bytes.into());

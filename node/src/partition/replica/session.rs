@@ -28,20 +28,20 @@ pub struct ReplicaSession {
     pub number: u64,
     cold_reads: Arc<Semaphore>,
     cold_copies: Arc<Semaphore>,
-    ready: Mutex<Ready>,
+    ready: Mutex<ReadyState>,
     notify: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Ready {
+struct ReadyState {
     partitions: BTreeSet<TopicPartition>,
     /// Responses without data (refusals, divergence).
     responses: Vec<ReplicaDataPartition>,
 }
 
-/// Content of the next message.
+/// The partitions and responses that are ready for the next message.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct ReadyWork {
     pub partitions: Vec<TopicPartition>,
     pub responses: Vec<ReplicaDataPartition>,
 }
@@ -77,21 +77,21 @@ impl ReplicaSession {
         }
     }
 
-    pub fn answer(&self, response: ReplicaDataPartition) {
+    pub fn respond(&self, response: ReplicaDataPartition) {
         // Bounded by the stream's reader, which checks their number before it accepts more requests.
         self.ready.lock().responses.push(response);
         self.notify.notify_one();
     }
 
     /// Number of responses that wait to be sent.
-    pub fn answers(&self) -> usize {
+    pub fn pending_responses(&self) -> usize {
         self.ready.lock().responses.len()
     }
 
-    /// Takes what there is to send.
-    pub fn take(&self) -> Batch {
-        let Ready { partitions, responses } = std::mem::take(&mut *self.ready.lock());
-        Batch { partitions: partitions.into_iter().collect(), responses }
+    /// Takes the partitions and responses that are ready.
+    pub fn take(&self) -> ReadyWork {
+        let ReadyState { partitions, responses } = std::mem::take(&mut *self.ready.lock());
+        ReadyWork { partitions: partitions.into_iter().collect(), responses }
     }
 
     /// Waits until there may be something new to send. Cancel safe.

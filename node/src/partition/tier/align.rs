@@ -1,4 +1,4 @@
-//! Makes the two tiers fit each other before a replica leads. The replica has no role meanwhile.
+//! Aligns the local log with the remote one before a replica leads. The replica has no role meanwhile.
 //!
 //! Each step can be repeated after a failure, also by another replica. A rewind lowers the remote end
 //! *before* it cuts the local log, so a log that ends below the remote end is always one that the bucket

@@ -1,8 +1,8 @@
-//! Compares the bucket with the agreed runs. Offsets without a readable object are a *hole*: a damaged range of the
-//! bucket. Local retention, failed reads, the cleanup's listing, backups and `accept-loss` all ask for this check.
+//! Compares the bucket with the agreed runs. Offsets without a readable object are a *damaged range* of the bucket.
+//! Local retention, failed reads, the cleanup's listing, backups and `accept-loss` all ask for this check.
 
 use super::cleanup::{missing, objects_of};
-use super::{TierLeader, View};
+use super::{LeaderView, TierLeader};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use strandline_record::{Offset, RunName};
 use strandline_wire::shell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// First and longest pause before holes are checked again. The first one also follows a failure.
+/// First and longest pause before damaged ranges are checked again. The first one also follows a failure.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Time for a check that a client waits for.
@@ -28,7 +28,7 @@ const ALL: Range<Offset> = Offset::ZERO..Offset(i64::MAX);
 
 /// Agreed offsets that the bucket cannot return.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Hole {
+pub(super) struct DamagedRange {
     pub offsets: Range<Offset>,
     pub run: RunName,
     /// Name and size of the damaged object; `None` if there is no object.
@@ -39,7 +39,7 @@ pub(super) struct Hole {
 
 /// The parts of objects that a check reads. It always reads the whole of one that is damaged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Depth {
+pub(super) enum CheckDepth {
     Names,
     Headers,
     Blocks,
@@ -50,7 +50,7 @@ impl TierLeader {
     pub(super) async fn check_all_names(&self) -> Result<(), String> {
         let check = async {
             let _exclusive = self.checking.lock().await;
-            self.examine(ALL, Depth::Names).await
+            self.examine(ALL, CheckDepth::Names).await
         };
         let checked = timeout(CLIENT_DEADLINE, Box::pin(check)).await;
         self.check_due.notify_one();
@@ -61,12 +61,12 @@ impl TierLeader {
     pub(super) fn read_failed(&self, offset: Offset, why: String) -> String {
         let partition = &self.partition;
         let mut progress = self.progress.lock();
-        if let Some(hole) = progress.holes.iter().find(|hole| hole.offsets.contains(&offset)) {
+        if let Some(range) = progress.damaged_ranges.iter().find(|range| range.offsets.contains(&offset)) {
             let target = format!("{}:{}", partition.topic, partition.tp.partition);
             return format!(
                 "{why}; put it back, or give up the offsets {} to {} with `strandline topic accept-loss --yes {}`",
-                hole.offsets.start,
-                hole.offsets.end.min(partition.log.log_start()).plus(-1),
+                range.offsets.start,
+                range.offsets.end.min(partition.log.log_start()).plus(-1),
                 shell::operand(&target)
             );
         }
@@ -76,7 +76,7 @@ impl TierLeader {
         why
     }
 
-    /// Checks and mends whatever is due, until the leadership ends.
+    /// Runs the checks and repairs that are due, until the leadership ends.
     pub(super) async fn keep_checking(&self) {
         let mut pause = PAUSE;
         let mut again_at = Instant::now();
@@ -87,7 +87,7 @@ impl TierLeader {
             if is_time {
                 (again_at, pause) = (Instant::now() + pause, (pause * 2).min(PAUSE_MAX));
             }
-            let is_whole = self.progress.lock().holes.is_empty();
+            let is_whole = self.progress.lock().damaged_ranges.is_empty();
             if error.is_some() {
                 sleep(PAUSE).await;
             } else if is_whole {
@@ -99,36 +99,36 @@ impl TierLeader {
         }
     }
 
-    /// `again`: whether known holes are checked too, because their objects may have been put back.
+    /// `again`: whether known damaged ranges are checked too, because their objects may have been put back.
     async fn check_round(&self, again: bool) -> Result<(), String> {
         let _exclusive = self.checking.lock().await;
         let (suspects, known, is_incomplete) = {
             let mut progress = self.progress.lock();
-            let ends = progress.holes.first().zip(progress.holes.last()).filter(|_| again);
+            let ends = progress.damaged_ranges.first().zip(progress.damaged_ranges.last()).filter(|_| again);
             let known = ends.map(|(first, last)| first.offsets.start..last.offsets.end);
             (std::mem::take(&mut progress.suspects), known, progress.listing_differs)
         };
         if let Some(offsets) = is_incomplete.then_some(ALL).or(known) {
-            self.examine(offsets, Depth::Names).await?;
+            self.examine(offsets, CheckDepth::Names).await?;
             self.progress.lock().listing_differs &= !is_incomplete;
         }
         for offset in suspects {
-            self.examine(offset..offset.plus(1), Depth::Blocks).await?;
+            self.examine(offset..offset.plus(1), CheckDepth::Blocks).await?;
         }
         let local_start = self.partition.log.log_start();
         if let Some(due) = self.view().and_then(|view| self.locally_expired(&view, view.bound)) {
             let segments = self.partition.log.extents(local_start, self.partition.context.clock.wall_ms());
             let end = segments.get(SEGMENTS_MAX - 1).map_or(due, |segment| segment.end.min(due));
-            self.examine(local_start..end, Depth::Headers).await?;
+            self.examine(local_start..end, CheckDepth::Headers).await?;
             self.remove_checked(end);
         }
         self.upload_again().await
     }
 
-    /// Renews the knowledge of the holes that overlap `offsets`. The caller holds `checking`.
-    pub(super) async fn examine(&self, offsets: Range<Offset>, depth: Depth) -> Result<(), String> {
+    /// Updates the known damaged ranges that overlap `offsets`. The caller holds `checking`.
+    pub(super) async fn examine(&self, offsets: Range<Offset>, depth: CheckDepth) -> Result<(), String> {
         let _turn = self.limits().checks.acquire().await;
-        let View { remote, .. } = self.view().ok_or("the partition has another leader")?;
+        let LeaderView { remote, .. } = self.view().ok_or("the partition has another leader")?;
         let bucket = self.partition.context.remote.bucket()?;
         let runs: Vec<Run> =
             remote.runs.iter().copied().filter(|run| overlap(&(run.name.base..run.end), &offsets)).collect();
@@ -137,74 +137,77 @@ impl TierLeader {
             false => runs.iter().map(|run| self.dir.run(run.name)).collect(),
         };
         let mut listing = Vec::new();
-        let mut holes = Vec::new();
+        let mut damaged_ranges = Vec::new();
         for path in &paths {
             listing.extend(bucket.list(path).await.map_err(|error| error.to_string())?);
         }
         let listed = self.entries(&listing);
-        let known = self.progress.lock().holes.clone();
+        let known = self.progress.lock().damaged_ranges.clone();
         for run in &runs {
             let objects = objects_of(&listed, run, remote.log_start);
             let gaps = missing(&objects, run, remote.log_start);
             let bytes = objects.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
             let is_short = gaps.is_empty() && bytes < run.bytes;
-            holes.extend(gaps.into_iter().map(|offsets| {
+            damaged_ranges.extend(gaps.into_iter().map(|offsets| {
                 let next = objects.iter().find(|(name, _)| name.base >= offsets.end);
                 let age_time_ms = next.map_or(run.age_time_ms, |(name, _)| name.age_time_ms);
-                Hole { offsets, run: run.name, object: None, age_time_ms }
+                DamagedRange { offsets, run: run.name, object: None, age_time_ms }
             }));
             let mut wanted = Vec::new();
             for (name, size) in objects {
-                let is_own = |it: &&Hole| it.run == run.name && it.object.is_some_and(|(of, _)| of == name);
+                let is_own =
+                    |it: &&DamagedRange| it.run == run.name && it.object.is_some_and(|(of, _)| of == name);
                 if !overlap(&(name.base..name.end), &offsets) {
-                    holes.extend(known.iter().filter(is_own).cloned());
-                } else if known.iter().any(|hole| is_own(&hole)) {
+                    damaged_ranges.extend(known.iter().filter(is_own).cloned());
+                } else if known.iter().any(|range| is_own(&range)) {
                     wanted.push(((name, size), Some(ALL)));
-                } else if depth > Depth::Names || is_short {
-                    wanted.push(((name, size), (depth == Depth::Blocks).then(|| offsets.clone())));
+                } else if depth > CheckDepth::Names || is_short {
+                    wanted.push(((name, size), (depth == CheckDepth::Blocks).then(|| offsets.clone())));
                 }
             }
             for some in wanted.chunks(READS_MAX) {
-                let reads: Vec<_> =
-                    some.iter().map(|(object, blocks)| self.holes_in(run, *object, blocks.clone())).collect();
-                holes.extend(try_join_all(reads).await?.concat());
+                let reads: Vec<_> = some
+                    .iter()
+                    .map(|(object, blocks)| self.damaged_ranges_in(run, *object, blocks.clone()))
+                    .collect();
+                damaged_ranges.extend(try_join_all(reads).await?.concat());
             }
-            if depth == Depth::Blocks {
+            if depth == CheckDepth::Blocks {
                 // The reader may know an object that has been replaced.
                 self.partition.context.remote.forget(self.dir, run.name);
             }
         }
-        if !holes.is_empty() {
+        if !damaged_ranges.is_empty() {
             // A wrong or unmounted bucket lacks everything.
             self.verify_bucket().await?;
         }
-        holes.extend(known.into_iter().filter(|hole| runs.iter().all(|run| run.name != hole.run)));
-        holes.retain(|hole| hole.offsets.end > hole.offsets.start.max(remote.log_start));
-        holes.sort_by_key(|hole| hole.offsets.start);
-        self.progress.lock().holes = holes;
+        damaged_ranges.extend(known.into_iter().filter(|range| runs.iter().all(|run| run.name != range.run)));
+        damaged_ranges.retain(|range| range.offsets.end > range.offsets.start.max(remote.log_start));
+        damaged_ranges.sort_by_key(|range| range.offsets.start);
+        self.progress.lock().damaged_ranges = damaged_ranges;
         Ok(())
     }
 
     /// Reads the header of an object, and the blocks that overlap `blocks`.
-    async fn holes_in(
+    async fn damaged_ranges_in(
         &self,
         run: &Run,
         object: (ObjectName, u64),
         blocks: Option<Range<Offset>>,
-    ) -> Result<Vec<Hole>, String> {
+    ) -> Result<Vec<DamagedRange>, String> {
         let (name, size) = object;
-        let hole = |base: Offset, end: Offset| Hole {
+        let range = |base: Offset, end: Offset| DamagedRange {
             offsets: base..end.min(run.end),
             run: run.name,
             object: Some(object),
             age_time_ms: name.age_time_ms,
         };
         let Some(header) = self.header(run.name, object).await? else {
-            return Ok(vec![hole(name.base, name.end)]);
+            return Ok(vec![range(name.base, name.end)]);
         };
         let mut first = Vec::new();
         let mut others = Vec::new();
-        let mut holes = Vec::new();
+        let mut damaged_ranges = Vec::new();
         for block in header.blocks {
             let is_asked = blocks.as_ref().is_some_and(|it| overlap(it, &(block.base..block.end)));
             if is_asked || block.range().end > size { first.push(block) } else { others.push(block) }
@@ -212,14 +215,14 @@ impl TierLeader {
         for some in [first, others] {
             for block in some {
                 if self.block(run.name, object, &block).await?.is_none() {
-                    holes.push(hole(block.base, block.end));
+                    damaged_ranges.push(range(block.base, block.end));
                 }
             }
-            if holes.is_empty() {
+            if damaged_ranges.is_empty() {
                 break;
             }
         }
-        Ok(holes)
+        Ok(damaged_ranges)
     }
 
     /// `None`: the header is damaged.
@@ -246,14 +249,14 @@ impl TierLeader {
         Ok(StoredObject { bucket, path: self.dir.object(run, &name), name, bytes })
     }
 
-    /// Returns the known holes, without the offsets below the log start.
-    pub(super) fn holes(&self, view: &View) -> Vec<Hole> {
-        let mut holes = self.progress.lock().holes.clone();
-        holes.retain_mut(|hole| {
-            hole.offsets.start = hole.offsets.start.max(view.remote.log_start);
-            !hole.offsets.is_empty()
+    /// Returns the known damaged ranges, without the offsets below the log start.
+    pub(super) fn damaged_ranges(&self, view: &LeaderView) -> Vec<DamagedRange> {
+        let mut damaged_ranges = self.progress.lock().damaged_ranges.clone();
+        damaged_ranges.retain_mut(|range| {
+            range.offsets.start = range.offsets.start.max(view.remote.log_start);
+            !range.offsets.is_empty()
         });
-        holes
+        damaged_ranges
     }
 }
 

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
-use strandline_bucket::{BucketError, Entry, Listed, ObjectName, chain};
+use strandline_bucket::{BucketError, Entry, ListedObject, ObjectName, chain};
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::{Offset, RunName};
 
@@ -86,7 +86,7 @@ impl TierLeader {
         let context = &self.partition.context;
         let bucket = context.remote.bucket()?;
         let log_start = remote.log_start;
-        // The bucket has just worked, so the cause may be a missing right, which no upload would show.
+        // The bucket has just worked, so the cause may be a missing permission, which no upload would show.
         let report = |error: BucketError| {
             let text =
                 format!("cannot delete expired objects: {error}; check the permissions to list and delete");
@@ -104,7 +104,7 @@ impl TierLeader {
             self.check_due.notify_one();
         }
         // A later leader may have lowered the log start in a rewind.
-        let is_obsolete = |listed: &&Listed| match self.dir.parse(&listed.path) {
+        let is_obsolete = |listed: &&ListedObject| match self.dir.parse(&listed.path) {
             Some(Entry::Object(run, name)) => run.epoch <= self.epoch && name.end <= log_start,
             Some(Entry::Start(epoch, start)) => (epoch, start) < (self.epoch, log_start),
             Some(Entry::Abandoned(run)) => run.epoch <= self.epoch && !runs.contains_key(&run),
@@ -114,7 +114,7 @@ impl TierLeader {
             listing.iter().filter(is_obsolete).map(|it| it.path.clone()).collect();
         obsolete.extend(self.mark_other_history(remote, &listing).await?);
         if obsolete.is_empty() && self.dir.tp.partition.get() == 0 {
-            // No such object exists. The call shows a missing right long before the first records expire.
+            // No such object exists. The call shows a missing permission long before the first records expire.
             obsolete.push(format!("{}/trial", self.dir.path()));
         }
         for some in obsolete.chunks(DELETIONS_MAX) {
@@ -137,7 +137,7 @@ impl TierLeader {
     async fn mark_other_history(
         &self,
         remote: &RemoteLog,
-        listing: &[Listed],
+        listing: &[ListedObject],
     ) -> Result<Vec<String>, String> {
         let numbers = self.progress.lock().run_numbers.clone();
         let is_own = |run: RunName| {
@@ -147,7 +147,7 @@ impl TierLeader {
         let mut foreign = BTreeSet::new();
         let mut marked = BTreeSet::new();
         let mut wrong = Vec::new();
-        for Listed { path, .. } in listing {
+        for ListedObject { path, .. } in listing {
             match self.dir.parse(path) {
                 Some(Entry::Object(run, _)) if run.epoch >= self.epoch && !is_own(run) => {
                     foreign.extend([run])
@@ -174,7 +174,7 @@ impl TierLeader {
         Ok(wrong)
     }
 
-    pub(super) fn entries(&self, listing: &[Listed]) -> ListedRuns {
+    pub(super) fn entries(&self, listing: &[ListedObject]) -> ListedRuns {
         let mut runs = ListedRuns::new();
         for listed in listing {
             if let Some(Entry::Object(run, name)) = self.dir.parse(&listed.path) {

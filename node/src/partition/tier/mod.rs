@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   upload      local log ──► objects ──► AddRemote
-//!   check       listing, headers ──► local retention, or a hole ──► a new object
+//!   check       listing, headers ──► local retention, or damage ──► a new object
 //!   retention   runs, objects, segments ──► TrimRemote ──► local start
 //!   cleanup     log start ──► .start object ──► deletion of objects below it
 //! ```
@@ -22,17 +22,17 @@
 //! 3. Before and after each put it reads the cluster's id object, which a wrong or unmounted bucket lacks.
 //! 4. Local retention stops at the agreed remote end, at the bound of all retention, at `dedup.window.ms`, and at
 //!    batches that an idempotent producer may repeat. So producer state and idempotency keys need no upload. Before
-//!    each removal it lists the objects and reads their headers, and it stops at the first hole. Followers delete
-//!    nothing by themselves.
+//!    each removal it lists the objects and reads their headers, and it stops at the first damaged range. Followers
+//!    delete nothing by themselves.
 //! 5. Retention and DeleteRecords agree on the log start first. Whole runs and local segments expire without the
 //!    bucket; single objects need a listing.
 //! 6. It writes the log start into the bucket. Then it deletes the objects of its own and earlier epochs that end at or
-//!    below that start, and no others. The same listing shows holes. It lists at the start of a leadership, daily, and
-//!    after a trim.
+//!    below that start, and no others. The same listing shows damaged ranges. It lists at the start of a leadership,
+//!    daily, and after a trim.
 //! 7. A log that does not reach the remote end in the agreed epoch, as after an unclean election, begins again there.
 //!    Its records that the bucket lacks go to `orphaned/`.
 //! 8. A local start above the last run leaves a gap. Readers pass it, and it never raises the log start.
-//! 9. It fills a hole from its disk, or with empty batches after `accept-loss`, and reads the result back.
+//! 9. It repairs a damaged range from its disk, or with empty batches after `accept-loss`, and reads the result back.
 //! 10. A run of its own or a later epoch that it has not written is of an abandoned history, if a majority confirms its
 //!     leadership after the listing. It marks that run, and deletes that history's log starts.
 //!
@@ -43,7 +43,7 @@ mod align;
 mod applied;
 mod check;
 mod cleanup;
-mod mend;
+mod repair;
 mod retention;
 mod upload;
 
@@ -149,7 +149,7 @@ struct TierLeader {
     retention_due: Notify,
     cleanup_due: Notify,
     check_due: Notify,
-    /// Held while holes are looked for or filled.
+    /// Held while damaged ranges are looked for or repaired.
     checking: tokio::sync::Mutex<()>,
 }
 
@@ -164,7 +164,7 @@ struct Progress {
     /// The numbers of the runs that this leadership has begun.
     run_numbers: Range<u64>,
     /// The result of the checks, in the order of the offsets.
-    holes: Vec<check::Hole>,
+    damaged_ranges: Vec<check::DamagedRange>,
     /// Offsets at which reads have failed since the last check.
     suspects: BTreeSet<Offset>,
     /// Whether the cleanup's listing lacked objects or bytes, and no check has followed yet.
@@ -176,7 +176,7 @@ struct Progress {
 }
 
 /// A leadership at one moment.
-struct View {
+struct LeaderView {
     remote: Arc<RemoteLog>,
     settings: TierSettings,
     /// The limits for both tiers together.
@@ -235,7 +235,7 @@ impl Partition {
     }
 
     /// Starts, wakes or ends the leader's task, after an image was applied.
-    pub(super) fn tend_tier(&self, state: &mut State, image: &Image) {
+    pub(super) fn update_tier_task(&self, state: &mut State, image: &Image) {
         let tier = state.tier.remote().map(|remote| remote.tier);
         let RoleState::Leader(leading) = &mut state.role else { return };
         leading.tier.take_if(|task| Some(task.tier) != tier);
@@ -287,8 +287,8 @@ impl Partition {
         self.tier_leader().is_some_and(|leader| leader.is_behind())
     }
 
-    /// Lists the partition's objects now, so that [`Partition::tier_status`] has all holes. Does nothing unless this
-    /// replica leads a tiered partition.
+    /// Lists the partition's objects now, so that [`Partition::tier_status`] has all damaged ranges. Does nothing
+    /// unless this replica leads a tiered partition.
     pub async fn check_bucket(&self) -> Result<(), String> {
         let Some(leader) = self.tier_leader() else { return Ok(()) };
         leader.check_all_names().await
@@ -308,7 +308,7 @@ impl Partition {
         Ok(self.clients_start())
     }
 
-    /// Turns the holes within `ordered` that no disk can fill into gaps, and returns their offsets.
+    /// Turns the damaged ranges within `ordered` that no disk can fill into gaps, and returns their offsets.
     pub(super) async fn give_up_remote(
         &self,
         ordered: &[Range<Offset>],
@@ -333,12 +333,12 @@ impl Partition {
     }
 
     /// `None` once the leadership in `epoch` or the tier has ended. Locks the state.
-    fn tier_view(&self, epoch: LeaderEpoch, tier: TierId) -> Option<View> {
+    fn tier_view(&self, epoch: LeaderEpoch, tier: TierId) -> Option<LeaderView> {
         let wall_ms = self.context.clock.trusted_ms();
         let state = self.state.view();
         let high_watermark = self.leading(&state, Some(epoch)).ok()?.core.high_watermark();
         let log = &state.settings.log;
-        Some(View {
+        Some(LeaderView {
             remote: state.tier.remote().filter(|remote| remote.tier == tier)?.clone(),
             settings: state.settings.tier?,
             retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, wall_ms },
@@ -410,16 +410,16 @@ impl TierLeader {
     fn status(&self) -> Option<TierStatus> {
         let view = self.view()?;
         let backlog_bytes = self.partition.log.bytes_from(view.remote.end());
-        let holes = self.holes(&view);
-        let damage = holes.first().map(|hole| match hole.object {
-            Some((name, _)) => format!("{} in the bucket is damaged", self.dir.object(hole.run, &name)),
+        let damaged_ranges = self.damaged_ranges(&view);
+        let damage = damaged_ranges.first().map(|range| match range.object {
+            Some((name, _)) => format!("{} in the bucket is damaged", self.dir.object(range.run, &name)),
             None => {
-                let offset = hole.offsets.start;
-                let path = self.dir.run(hole.run);
+                let offset = range.offsets.start;
+                let path = self.dir.run(range.run);
                 format!("the bucket lacks the object with offset {offset} in {path}")
             }
         });
-        let adjacent = holes.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
+        let adjacent = damaged_ranges.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
         let missing = adjacent.map(|some| some[0].offsets.start..some[some.len() - 1].offsets.end).collect();
         let upload_error = self.upload_error();
         let now_ms = self.partition.context.now_ms();
@@ -445,19 +445,19 @@ impl TierLeader {
     }
 
     /// `None` once the leadership or the tier has ended.
-    fn view(&self) -> Option<View> {
+    fn view(&self) -> Option<LeaderView> {
         self.partition.tier_view(self.epoch, self.dir.tier)
     }
 
     /// Like [`Self::view`], after a majority has confirmed the leadership and the tier.
-    async fn confirmed_view(&self) -> Result<View, String> {
+    async fn confirmed_view(&self) -> Result<LeaderView, String> {
         let context = &self.partition.context;
         context.metadata.linearize().await.map_err(|error| error.to_string())?;
         let image = context.image();
         let leads = image.partition(self.dir.tp).is_some_and(|agreed| agreed.leader_epoch == self.epoch);
         let remote = image.remote_log(self.dir.tp).filter(|log| leads && log.tier == self.dir.tier);
         let (view, remote) = self.view().zip(remote.cloned()).ok_or("the partition has another leader")?;
-        Ok(View { remote, ..view })
+        Ok(LeaderView { remote, ..view })
     }
 
     fn limits(&self) -> &TierLimits {

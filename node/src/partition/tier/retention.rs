@@ -2,7 +2,7 @@
 //! undoes it. Local retention only moves the local start, which the followers adopt.
 
 use super::cleanup::{missing, objects_of};
-use super::{TierLeader, View};
+use super::{LeaderView, TierLeader};
 use crate::error::ServeError;
 use std::time::Duration;
 use strandline_bucket::ObjectName;
@@ -94,7 +94,7 @@ impl TierLeader {
         let mut objects = self.list_run(&run, log_start).await.map_err(ServeError::Storage)?;
         // The limits may have been raised during the listing.
         let Some(now) = self.view().filter(|now| now.remote.log_start == log_start) else { return Ok(()) };
-        let view = View { remote: view.remote, ..now };
+        let view = LeaderView { remote: view.remote, ..now };
         let size = |objects: &[(ObjectName, u64)]| objects.iter().fold(0, |sum, it| it.1.saturating_add(sum));
         let extents: Vec<_> = objects.iter().map(|object| extent(&view, &run, *object)).collect();
         let remote_bytes = (view.remote.bytes() - run.bytes).saturating_add(size(&objects));
@@ -128,11 +128,11 @@ impl TierLeader {
     }
 
     /// Returns the log start that retention asks for, given the oldest `extents` of the log.
-    fn expired(&self, view: &View, extents: &[Extent], remote_bytes: u64) -> Option<Offset> {
+    fn expired(&self, view: &LeaderView, extents: &[Extent], remote_bytes: u64) -> Option<Offset> {
         let log = &self.partition.log;
         let wall_ms = self.partition.context.clock.wall_ms();
         let total_bytes = remote_bytes.saturating_add(log.known_bytes_from(view.remote.end()));
-        view.retention.expired(extents, total_bytes, log.kept_from(wall_ms).removal.min(view.bound))
+        view.retention.expired(extents, total_bytes, log.deletion_bounds(wall_ms).removal.min(view.bound))
     }
 
     /// Agrees on a log start, and then moves the local start. `first` is the rest of the first run, if it is
@@ -177,7 +177,7 @@ impl TierLeader {
     }
 
     /// Returns the local start that local retention asks for, at most `end`, and notes the bound that holds it back.
-    pub(super) fn locally_expired(&self, view: &View, end: Offset) -> Option<Offset> {
+    pub(super) fn locally_expired(&self, view: &LeaderView, end: Offset) -> Option<Offset> {
         let ms = view.settings.local_retention_ms;
         let bytes = view.settings.local_retention_bytes;
         let log = &self.partition.log;
@@ -190,14 +190,14 @@ impl TierLeader {
         let mut held_by = None;
         let local_start = log.log_start();
         if start.is_some() {
-            let hole = self.holes(view).into_iter().find(|hole| hole.offsets.end > local_start);
-            let kept = log.kept_from(wall_ms);
+            let range = self.damaged_ranges(view).into_iter().find(|range| range.offsets.end > local_start);
+            let kept = log.deletion_bounds(wall_ms);
             for (bound, name) in [
                 (kept.removal, "an open transaction, or a link that has not copied them"),
                 (view.remote.end(), "uploads"),
                 (kept.keys, "dedup.window.ms"),
                 (kept.retries, "idempotent producers, which may repeat their last batches for 10 minutes"),
-                (hole.map_or(end, |hole| hole.offsets.start), "objects that the bucket lacks"),
+                (range.map_or(end, |range| range.offsets.start), "objects that the bucket lacks"),
             ] {
                 if expired(bound) < start {
                     (start, held_by) = (expired(bound), Some(name));
@@ -218,13 +218,13 @@ impl TierLeader {
     }
 }
 
-fn extent(view: &View, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
+fn extent(view: &LeaderView, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
     let age_time_ms = view.retention.age_time_ms(name.age_time_ms, name.max_timestamp_ms);
     Extent { end: name.end.min(run.end), bytes, age_time_ms }
 }
 
 /// The limits of retention, for the node's log.
-fn rule(view: &View) -> String {
+fn rule(view: &LeaderView) -> String {
     let ms = view.retention.ms.map(|ms| format!("retention.ms={ms}"));
     let bytes = view.retention.bytes.map(|bytes| format!("retention.bytes={bytes}"));
     ms.into_iter().chain(bytes).collect::<Vec<_>>().join(" or ")

@@ -3,14 +3,14 @@
 //! No name ever gets other records: a retry sends the same bytes, and objects that were not agreed end their
 //! run.
 
-use super::{TierLeader, View};
+use super::{LeaderView, TierLeader};
 use crate::error::ServeError;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Contents, ObjectName, Sizes, TopicDescription, encode};
+use strandline_bucket::{ObjectContents, ObjectName, TopicDescription, UploadSizes, encode};
 use strandline_metadata::tier::{Run, TierCommand};
 use strandline_record::{AbortedTransaction, BatchIter, LeaderEpoch, Offset, RunName};
 use strandline_storage::{PartitionLog, ReadError};
@@ -81,12 +81,12 @@ impl TierLeader {
     }
 
     /// The first offset to upload. A local start above the remote end leaves a gap.
-    fn next_offset(&self, view: &View) -> Offset {
+    fn next_offset(&self, view: &LeaderView) -> Offset {
         view.remote.end().max(self.partition.log.log_start())
     }
 
     /// Returns the time after which an upload may be due without any event; `None`: never.
-    fn time_until_due(&self, view: &View) -> Option<Duration> {
+    fn time_until_due(&self, view: &LeaderView) -> Option<Duration> {
         let context = &self.partition.context;
         let next = self.next_offset(view);
         let ready = self.partition.log.uploadable(next, view.bound);
@@ -315,7 +315,7 @@ fn read_object(
     log: &Arc<PartitionLog>,
     offsets: Range<Offset>,
     topic: TopicDescription,
-    sizes: Sizes,
+    sizes: UploadSizes,
     wall_ms: i64,
 ) -> Result<Option<Object>, ReadError> {
     let base = offsets.start;
@@ -333,7 +333,7 @@ fn read_object(
         return Ok(None);
     }
     let age_time_ms = age_time_ms.ok_or_else(|| ReadError::Failed(UNDATED.to_owned()))?;
-    let contents = Contents { base, end, batches: &batches, epochs: epochs.clone(), aborted, topic };
+    let contents = ObjectContents { base, end, batches: &batches, epochs: epochs.clone(), aborted, topic };
     let content =
         encode(contents, sizes.block_bytes).map_err(|damage| ReadError::Failed(damage.to_string()))?;
     Ok(Some(Object { name: ObjectName { base, end, max_timestamp_ms, age_time_ms }, content, epochs }))

@@ -22,7 +22,7 @@ pub use enlist::Enlistment;
 pub(super) use state::LeaderTransactions;
 pub use strandline_metadata::transactions::TransactionFlow;
 
-use super::leading::{Leadership, Waiting};
+use super::leading::{Leadership, PendingProduce};
 use super::{Acks, Completion, DeferredActions, Partition, ProduceCall, Produced, RoleState, State};
 use crate::error::ServeError;
 use std::sync::Arc;
@@ -79,8 +79,8 @@ impl Partition {
     /// transaction is open in the metadata, where it must be aborted for all of its partitions.
     pub async fn abort_locally(&self, producer: ProducerId, epoch: ProducerEpoch) -> Result<(), ServeError> {
         self.prepare_append().await;
-        let (response, answered) = oneshot::channel();
-        let call = ProduceCall::new(1, Box::new(move |mut results| drop(response.send(results.pop()))));
+        let (sender, receiver) = oneshot::channel();
+        let call = ProduceCall::new(1, Box::new(move |mut results| drop(sender.send(results.pop()))));
         let completion = call.completion(0);
         self.event(|state, deferred| {
             let ended = self.transaction_writer(state, deferred).end_unless_agreed(producer, epoch);
@@ -89,13 +89,13 @@ impl Partition {
                 Err(error) => deferred.done.push((completion, Err(error))),
             }
         });
-        match answered.await {
+        match receiver.await {
             Ok(Some(result)) => result.map(drop),
             Ok(None) | Err(_) => Err(ServeError::Deposed),
         }
     }
 
-    /// Answers through `completion` when the high watermark has reached the present log end.
+    /// Responds through `completion` when the high watermark has reached the present log end.
     fn wait_for_log_end(&self, state: &mut State, completion: Completion, deferred: &mut DeferredActions) {
         let leading = match self.leading_mut(state) {
             Ok(leading) => leading,
@@ -110,7 +110,7 @@ impl Partition {
             repeats: Vec::new(),
         };
         let deadline_ms = self.context.now_ms() + ABORT_DEADLINE_MS;
-        leading.wait(Acks::All, Waiting::new(end, produced, deadline_ms, completion));
+        leading.wait(Acks::All, PendingProduce::new(end, produced, deadline_ms, completion));
         leading.take_acknowledged(&mut deferred.done);
     }
 

@@ -2,12 +2,12 @@
 //! `strandline_core::link::queues` decides. A mirror gets the whole progress; Kafka has only start offsets.
 
 mod plan;
-mod there;
+mod remote_groups;
 
-pub use there::SHARE;
+pub use remote_groups::SHARE;
 
-use super::exchange::{Exchange, Unequal};
-use super::gate::Gate;
+use super::exchange::{Exchange, SyncError};
+use super::gate::OffsetGate;
 use super::{MOVE_DEADLINE, RECHECK_DEADLINE};
 use crate::error::ServeError;
 use crate::link::Links;
@@ -26,43 +26,43 @@ use tokio::time::{sleep, timeout};
 
 /// Pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Key of this task's problem on the board.
+/// Key of this task's problem in the tracker.
 const PROBLEM: &str = "share groups";
 
 /// Runs until it is dropped.
 pub async fn run(links: Arc<Links>, name: Arc<str>) {
-    let mut gate = Gate::default();
+    let mut gate = OffsetGate::default();
     loop {
         let exchange = Exchange::new(&links, &name).ok().filter(|Exchange { image, link, .. }| {
             links.context.raft.is_leader() && !link.paused && links.arrivals.has_groups(image, link)
         });
         let mut problems = Vec::new();
         match exchange {
-            None => gate = Gate::default(),
+            None => gate = OffsetGate::default(),
             Some(exchange) => match Plan::read(exchange, None).await {
                 Ok(plan) => {
                     let failures = plan.carry_out(&mut gate).await;
                     let lacks = plan.lacks(&failures, |_, _, _| true).into_iter();
                     problems.extend(lacks.filter(|lack| lack.is_problem).map(|lack| lack.text));
                 }
-                // The other tasks of the link name a cluster that does not answer.
-                Err(Unequal::NoAnswer) => {}
-                Err(Unequal::Remote(error)) if !error.is_denied() => {}
+                // The other tasks of the link name a cluster that does not respond.
+                Err(SyncError::NoResponse) => {}
+                Err(SyncError::Remote(error)) if !error.is_denied() => {}
                 Err(why) => problems.push(format!("cannot read the share groups there: {why}")),
             },
         }
-        links.board.set_problem(&name, PROBLEM, (!problems.is_empty()).then(|| some_of(&problems)));
+        links.tracker.set_problem(&name, PROBLEM, (!problems.is_empty()).then(|| some_of(&problems)));
         sleep(PAUSE).await;
     }
 }
 
 impl Links {
-    /// Fetches a share group's newest settings and progress. Call it before a member joins, and before a
-    /// worker begins in a partition without progress. New groups do not depend on the other cluster: if that
-    /// does not answer, the last known progress counts.
+    /// Fetches a share group's newest settings and progress. Call it before a member joins, and before a worker begins
+    /// in a partition without progress. New groups do not depend on the other cluster: if that does not respond, the
+    /// last known progress counts.
     ///
     /// # Errors
-    /// `ClusterNotReady` if the group has progress there that it lacks here. It might skip records.
+    /// `ClusterNotReady` if the group has remote progress that it lacks locally. It might skip records.
     pub async fn admit_worker(self: &Arc<Self>, image: &Image, group: &str) -> Result<(), ServeError> {
         for link in image.links.iter() {
             let is_linked = link.groups.matches(group) && self.arrivals.has_groups(image, link);
@@ -82,7 +82,7 @@ fn arrive<'a>(links: &'a Arc<Links>, link: &'a str, group: &'a str) -> BoxFuture
         };
         let Some(own) = plan.groups.get(group) else { return Ok(()) };
         let mut failures =
-            timeout(MOVE_DEADLINE, plan.carry_out(&mut Gate::default())).await.unwrap_or_default();
+            timeout(MOVE_DEADLINE, plan.carry_out(&mut OffsetGate::default())).await.unwrap_or_default();
         links.context.metadata.linearize().await?;
         let image = links.context.image();
         let mut copies = own.steps.iter().filter(|(_, step)| matches!(step, Step::Copy(_)));
@@ -113,17 +113,22 @@ pub async fn hand_over(links: &Arc<Links>, link: &str, topics: &[String]) -> Res
         tracing::warn!(link, "topics open without news of the share groups on the other cluster");
         return Ok(());
     };
-    let failures = timeout(RECHECK_DEADLINE, plan.carry_out(&mut Gate::default())).await.unwrap_or_default();
+    let failures =
+        timeout(RECHECK_DEADLINE, plan.carry_out(&mut OffsetGate::default())).await.unwrap_or_default();
     let image = links.context.image();
     plan.check_skips(topics, &failures, |group, tp, step| match step {
-        Step::Copy(there) => image
+        Step::Copy(remote) => image
             .share_progress(group, tp)
-            .is_none_or(|here| here.start_offset() > there.position.start_offset()),
+            .is_none_or(|local| local.start_offset() > remote.position.start_offset()),
         _ => matches!(step, Step::Report { .. }),
     })
 }
 
-async fn compare<'a>(links: &'a Arc<Links>, link: &str, only: Option<&'a str>) -> Result<Plan<'a>, Unequal> {
+async fn compare<'a>(
+    links: &'a Arc<Links>,
+    link: &str,
+    only: Option<&'a str>,
+) -> Result<Plan<'a>, SyncError> {
     links.context.metadata.linearize().await?;
     Plan::read(Exchange::new(links, link).map_err(ServeError::from)?, only).await
 }
@@ -137,13 +142,13 @@ pub fn differences<'a>(
     link: &'a Link,
     topics: &'a [String],
     only: Option<&'a str>,
-) -> BoxFuture<'a, Result<Vec<(bool, String)>, Unequal>> {
+) -> BoxFuture<'a, Result<Vec<(bool, String)>, SyncError>> {
     Box::pin(async move {
         if !links.arrivals.has_groups(&links.context.image(), link) {
             return Ok(Vec::new());
         }
         let mut before = compare(links, &link.name, only).await?;
-        let mut gate = Gate::default();
+        let mut gate = OffsetGate::default();
         let mut found = Vec::new();
         for pause in [Duration::ZERO, PAUSE] {
             if before.groups.is_empty() {
@@ -155,21 +160,25 @@ pub fn differences<'a>(
             found = after.lacks(&failures, |group, tp, step| {
                 let is_meant =
                     topics.is_empty() || topics.iter().any(|name| name == after.exchange.name_of(tp).0);
-                let here = |plan: &Plan<'_>| {
+                let local = |plan: &Plan<'_>| {
                     plan.exchange.image.share_progress(group, tp).map(ShareProgress::position)
                 };
                 let progress = after.exchange.image.share_progress(group, tp);
                 let lasts = match (before.groups.get(group).and_then(|plan| plan.steps.get(&tp)), step) {
                     (_, Step::Report { .. } | Step::AwaitMembers) => true,
-                    (_, Step::Copy(there)) if progress.is_some_and(|here| there.is_unrelated_to(here)) => {
+                    (_, Step::Copy(remote))
+                        if progress.is_some_and(|local| remote.is_unrelated_to(local)) =>
+                    {
                         true
                     }
                     (None, _) => link.paused,
-                    (Some(Step::Send { start, there }), Step::Send { start: next, there: sent }) => {
-                        start == next || there == sent
+                    (Some(Step::Send { start, remote }), Step::Send { start: next, remote: sent }) => {
+                        start == next || remote == sent
                     }
                     // The first progress in a mirror may be no more than the group's beginning.
-                    (Some(old), _) => old == step || here(&before).is_none() || here(&before) == here(&after),
+                    (Some(old), _) => {
+                        old == step || local(&before).is_none() || local(&before) == local(&after)
+                    }
                 };
                 is_meant && lasts
             });
@@ -178,28 +187,28 @@ pub fn differences<'a>(
             }
             before = after;
         }
-        Ok(found.into_iter().map(|lack| (lack.is_there, lack.text)).collect())
+        Ok(found.into_iter().map(|lack| (lack.is_remote, lack.text)).collect())
     })
 }
 
 /// Returns the share groups that have members in Kafka, and progress in the link's topics.
-pub async fn running_there(links: &Arc<Links>, link: &str) -> Result<Vec<Arc<str>>, Unequal> {
-    let there = there::read(&Exchange::new(links, link).map_err(ServeError::from)?, None).await?;
-    let reads = |group: &Arc<str>| !there.progress[group].as_ref().is_ok_and(BTreeMap::is_empty);
-    Ok(there.running.iter().filter(|group| reads(group)).cloned().collect())
+pub async fn running_remotely(links: &Arc<Links>, link: &str) -> Result<Vec<Arc<str>>, SyncError> {
+    let remote = remote_groups::read(&Exchange::new(links, link).map_err(ServeError::from)?, None).await?;
+    let reads = |group: &Arc<str>| !remote.progress[group].as_ref().is_ok_and(BTreeMap::is_empty);
+    Ok(remote.running.iter().filter(|group| reads(group)).cloned().collect())
 }
 
 /// The most serious difference of one group.
-struct Lack {
+struct GroupDifference {
     text: String,
     /// Only the other side lacks something.
-    is_there: bool,
+    is_remote: bool,
     /// It is more than the lag of a round.
     is_problem: bool,
 }
 
 impl Plan<'_> {
-    /// Names the groups whose progress there is unknown, or that have a step in these topics that `skips`.
+    /// Names the groups whose remote progress is unknown, or that have a step in these topics that `skips`.
     fn check_skips(
         mut self,
         topics: &[String],
@@ -226,10 +235,12 @@ impl Plan<'_> {
         &self,
         failures: &BTreeMap<Arc<str>, String>,
         counts: impl Fn(&str, TopicPartition, &Step) -> bool,
-    ) -> Vec<Lack> {
+    ) -> Vec<GroupDifference> {
         let lacks = self.groups.iter().filter_map(|(group, plan)| {
             let mut all = Vec::new();
-            let mut add = |is_there, is_problem, text: String| all.push(Lack { text, is_there, is_problem });
+            let mut add = |is_remote, is_problem, text: String| {
+                all.push(GroupDifference { text, is_remote, is_problem })
+            };
             if let Some(why) = plan.unread_progress.as_ref().or(plan.unread_settings.as_ref()) {
                 add(
                     false,
@@ -253,18 +264,18 @@ impl Plan<'_> {
                     Step::Send { start, .. } => {
                         format!("starts at offset {start} in {topic}-{number} only on this cluster")
                     }
-                    Step::Report { first, there } => format!(
+                    Step::Report { first, remote } => format!(
                         "began at offset {first} in {topic}-{number} on this cluster, but has reached only \
-                         {there} on the other one; reset it on one of them to the other's offset"
+                         {remote} on the other one; reset it on one of them to the other's offset"
                     ),
                 };
                 let is_problem = matches!(step, Step::Report { .. } | Step::AwaitMembers);
                 add(matches!(step, Step::Send { .. }), is_problem, text);
             }
-            let lack = all.into_iter().min_by_key(|lack| (lack.is_there, !lack.is_problem))?;
+            let lack = all.into_iter().min_by_key(|lack| (lack.is_remote, !lack.is_problem))?;
             let cause = failures.get(group).map(|why| format!(": {why}")).unwrap_or_default();
             let text = format!("share group '{group}' {}{cause}", lack.text);
-            Some(Lack { text, is_problem: lack.is_problem || !cause.is_empty(), ..lack })
+            Some(GroupDifference { text, is_problem: lack.is_problem || !cause.is_empty(), ..lack })
         });
         lacks.collect()
     }

@@ -23,14 +23,14 @@ use uuid::Uuid;
 /// Attempts of an order whose link or topics keep changing.
 const ATTEMPTS: usize = 8;
 /// Time for the other cluster to do its part of an order. Below the SDK's time-out for a request.
-const THERE_DEADLINE: Duration = Duration::from_secs(8);
+const REMOTE_DEADLINE: Duration = Duration::from_secs(8);
 /// Interval between checks whether that part is done.
 const POLL: Duration = Duration::from_millis(100);
 /// Longest quiet time of a cutover.
 const QUIET_MAX_MS: u64 = 24 * 3_600_000;
 
 /// A topic with its place in a link.
-type Member<'a> = (&'a Arc<Topic>, &'a Arc<LinkedTopic>);
+type LinkMember<'a> = (&'a Arc<Topic>, &'a Arc<LinkedTopic>);
 
 impl Links {
     /// Returns the newest image, if it can have links.
@@ -43,7 +43,7 @@ impl Links {
         Ok(image)
     }
 
-    /// Creates a link or replaces its settings, once the other cluster has answered.
+    /// Creates a link or replaces its settings, once the other cluster has responded.
     pub async fn start_link(&self, request: v1::StartLinkRequest) -> Result<(), ServeError> {
         let wanted = Link { cluster_id: request.cluster_id.into(), ..settings::parse(request.settings)? };
         self.newest_image().await?;
@@ -105,7 +105,7 @@ impl Links {
             let checked = queues::check_cutover(self, &request.link, &closing).await;
             checked.map_err(|why| refused(format!("the cutover has not begun, because {why}")))?;
         }
-        let now_ms = self.context.clock.wall_ms();
+        let wall_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find_running_move(image, &request.link)?;
             if lacks_topics(image) {
@@ -117,11 +117,11 @@ impl Links {
             let mut changes = Vec::new();
             let mut moved = Vec::new();
             for (topic, linked) in movable(image, link, &request.topics)? {
-                // An open topic cannot get its way back again: the records in between may be gone.
+                // An open topic cannot get its reverse replication again: the records in between may be gone.
                 let way_back = !request.no_way_back && (linked.state.pulls() || linked.way_back);
                 let next = match linked.state {
-                    LinkState::Copying => linked.in_state(LinkState::Closing, now_ms),
-                    LinkState::Returning => linked.in_state(LinkState::Open, now_ms),
+                    LinkState::Copying => linked.in_state(LinkState::Closing, wall_ms),
+                    LinkState::Returning => linked.in_state(LinkState::Open, wall_ms),
                     LinkState::Closing | LinkState::Open => LinkedTopic::clone(linked),
                 };
                 if linked.state.pulls() {
@@ -146,7 +146,7 @@ impl Links {
 
     /// Returns the topics whose state has changed.
     pub async fn go_back(&self, request: &v1::GoBackRequest) -> Result<Vec<String>, ServeError> {
-        let now_ms = self.context.clock.wall_ms();
+        let wall_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find_running_move(image, &request.link)?;
             let mut changes = Vec::new();
@@ -167,7 +167,7 @@ impl Links {
                     }
                 };
                 moved.push(topic.name.to_string());
-                changes.push(LinkTopicChange::new(topic.id, Some(linked.in_state(state, now_ms))));
+                changes.push(LinkTopicChange::new(topic.id, Some(linked.in_state(state, wall_ms))));
             }
             Ok((set_topics(image, link, changes), moved))
         })
@@ -176,13 +176,13 @@ impl Links {
 
     pub async fn step_mirror(&self, request: &v1::StepMirrorRequest) -> Result<(), ServeError> {
         mirror::prepare_steps(self, request).await?;
-        let now_ms = self.context.clock.wall_ms();
+        let wall_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find(image, &request.link)?;
             if link.kind != LinkKind::Strandline {
                 return Err(refused(format!("link '{}' is no mirror; use `strandline migrate`", link.name)));
             }
-            let changes = request.steps.iter().map(|step| mirror_change(image, link, step, now_ms));
+            let changes = request.steps.iter().map(|step| mirror_change(image, link, step, wall_ms));
             Ok((set_topics(image, link, changes.collect::<Result<_, _>>()?), ()))
         })
         .await
@@ -218,8 +218,8 @@ impl Links {
         }
         let names: Vec<&str> =
             members(&image, link, &request.topics)?.iter().map(|(t, _)| &*t.name).collect();
-        let there = ask_metadata(&self.remotes.get(link), &names).await?;
-        if let Some(name) = names.iter().find(|name| !there.topics.contains_key(**name)) {
+        let remote_metadata = ask_metadata(&self.remotes.get(link), &names).await?;
+        if let Some(name) = names.iter().find(|name| !remote_metadata.topics.contains_key(**name)) {
             return Err(refused(format!(
                 "the other cluster does not show topic '{name}'; the copy here stays"
             )));
@@ -269,15 +269,15 @@ impl Links {
         let link = finishable(&image)?;
         // The old cluster is shut down next. A primary needs nothing from its mirror, which may be gone.
         if link.kind == LinkKind::Kafka && !request.force {
-            let here = compare::needed_there(self, &image, &link).await;
-            if !here.is_empty() {
-                let named = crate::link::catalog::some_of(&here);
+            let reasons = compare::reasons_to_keep_remote(self, &image, &link).await;
+            if !reasons.is_empty() {
+                let named = crate::link::catalog::some_of(&reasons);
                 return Err(refused(format!(
                     "the move is not complete: {named}; --force ends it all the same"
                 )));
             }
         }
-        // The tasks that made changes there undo them once the link no longer asks for them.
+        // The tasks that made remote changes undo them once the link no longer asks for them.
         let name = self
             .decide(|image| {
                 let link = finishable(image)?;
@@ -285,10 +285,10 @@ impl Links {
                 Ok((put(image, plain).into_iter().collect(), link.name.clone()))
             })
             .await?;
-        self.wait_while(|image| change_there(image, &name).is_some()).await;
+        self.wait_while(|image| remote_change(image, &name).is_some()).await;
         self.decide(|image| {
             let link = finishable(image)?;
-            if let Some(change) = change_there(image, &link.name) {
+            if let Some(change) = remote_change(image, &link.name) {
                 if !request.force {
                     return Err(refused(format!(
                         "{change} is still in place on the other cluster; try again when that responds, or use --force \
@@ -306,9 +306,9 @@ impl Links {
         .await
     }
 
-    /// Waits while the image meets a condition, for at most [`THERE_DEADLINE`].
+    /// Waits while the image meets a condition, for at most [`REMOTE_DEADLINE`].
     async fn wait_while(&self, holds: impl Fn(&Image) -> bool) {
-        let until = tokio::time::Instant::now() + THERE_DEADLINE;
+        let until = tokio::time::Instant::now() + REMOTE_DEADLINE;
         while holds(&self.context.image()) && tokio::time::Instant::now() < until {
             tokio::time::sleep(POLL).await;
         }
@@ -366,7 +366,7 @@ fn mirror_change(
     image: &Image,
     link: &Link,
     step: &v1::MirrorStep,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Result<LinkTopicChange, ServeError> {
     let (topic, linked) = member(image, link, &step.topic)?;
     if linked.changed != step.version {
@@ -374,7 +374,7 @@ fn mirror_change(
     }
     let state = settings::parse_state(step.state)?;
     let mut next =
-        if state == linked.state { LinkedTopic::clone(linked) } else { linked.in_state(state, now_ms) };
+        if state == linked.state { LinkedTopic::clone(linked) } else { linked.in_state(state, wall_ms) };
     if state.pulls() != linked.state.pulls() {
         // These were about copying from the other side's earlier history.
         (next.since_ms, next.skipped) = (None, BTreeSet::new());
@@ -427,24 +427,28 @@ fn find_running_move<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Link>, 
 }
 
 /// Returns a topic of the link.
-pub fn member<'a>(image: &'a Image, link: &Link, name: &str) -> Result<Member<'a>, ServeError> {
+pub fn member<'a>(image: &'a Image, link: &Link, name: &str) -> Result<LinkMember<'a>, ServeError> {
     let found = image.topic_by_name(name).and_then(|topic| Some((topic, image.links.topic(topic.id)?)));
     let found = found.filter(|(_, linked)| linked.link == link.name);
     found.ok_or_else(|| refused(format!("topic '{name}' does not belong to link '{}'", link.name)))
 }
 
-fn members<'a>(image: &'a Image, link: &Link, names: &[String]) -> Result<Vec<Member<'a>>, ServeError> {
+fn members<'a>(image: &'a Image, link: &Link, names: &[String]) -> Result<Vec<LinkMember<'a>>, ServeError> {
     names.iter().collect::<BTreeSet<_>>().into_iter().map(|name| member(image, link, name)).collect()
 }
 
-/// Returns the named topics, or else all of the link that still exist there, in the order of their names.
-fn movable<'a>(image: &'a Image, link: &'a Link, names: &[String]) -> Result<Vec<Member<'a>>, ServeError> {
+/// Returns the named topics, or else all of the link that still exist remotely, in the order of their names.
+fn movable<'a>(
+    image: &'a Image,
+    link: &'a Link,
+    names: &[String],
+) -> Result<Vec<LinkMember<'a>>, ServeError> {
     if !names.is_empty() {
         return members(image, link, names);
     }
     let alive =
         image.links.topics_of(&link.name).filter(|(_, linked)| linked.mark != Some(TopicMark::Deleted));
-    let mut all: Vec<Member> =
+    let mut all: Vec<LinkMember> =
         alive.filter_map(|(id, linked)| Some((image.topics.get(&id)?, linked))).collect();
     all.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
     Ok(all)
@@ -465,7 +469,7 @@ fn check_not_stopped(topic: &Topic, linked: &LinkedTopic) -> Result<(), ServeErr
 }
 
 /// Describes a change on the other cluster that has not been undone.
-fn change_there(image: &Image, link: &str) -> Option<String> {
+fn remote_change(image: &Image, link: &str) -> Option<String> {
     image.links.notes_of(link).find_map(|note| match note {
         LinkNote::Fence { topic } => Some(format!("the ACL that denies writes to topic '{topic}'")),
         LinkNote::HeldDeletes { topic, .. } => {
@@ -495,9 +499,9 @@ pub fn set_topics(image: &Image, link: &Link, changes: Vec<LinkTopicChange>) -> 
 }
 
 async fn ask_metadata(remote: &Remote, topics: &[&str]) -> Result<Metadata, ServeError> {
-    match tokio::time::timeout(THERE_DEADLINE, remote.metadata(Some(topics))).await {
+    match tokio::time::timeout(REMOTE_DEADLINE, remote.metadata(Some(topics))).await {
         Ok(response) => response.map_err(|error| refused(error.to_string())),
-        Err(_) => Err(refused(format!("the other cluster has not responded within {THERE_DEADLINE:?}"))),
+        Err(_) => Err(refused(format!("the other cluster has not responded within {REMOTE_DEADLINE:?}"))),
     }
 }
 

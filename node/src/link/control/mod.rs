@@ -1,19 +1,19 @@
-//! Steers links: carries out an operator's orders, gathers the status, and completes changes of direction.
+//! Controls links: carries out an operator's orders, gathers the status, and completes changes of direction.
 //!
 //! * `orders`, `settings`: the orders that change a link or its topics
 //! * `status`, `check`, `records`: the calls to which several nodes, or a partition's leader, contribute; `nodes` asks
 //!   them
-//! * `turn`: opens closing topics and lets returning ones copy, in a link to Kafka
+//! * `direction`: opens closing topics and lets returning ones copy, in a link to Kafka
 //! * `mirror`: the open side of a link between two Strandline clusters
 
 pub mod check;
+mod direction;
 mod mirror;
 pub mod nodes;
 pub mod orders;
 pub mod records;
 mod settings;
 pub mod status;
-mod turn;
 
 use super::Links;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use strandline_record::{PartitionId, TopicId, TopicPartition};
 pub async fn run(links: Arc<Links>, name: Arc<str>) {
     let kind = links.context.image().links.get(&name).map(|link| link.kind);
     match kind {
-        Some(LinkKind::Kafka) => turn::run(&links, &name).await,
+        Some(LinkKind::Kafka) => direction::run(&links, &name).await,
         Some(LinkKind::Strandline) => {
             futures::future::join(mirror::adopt_topics(&links, &name), mirror::watch_copy(&links, &name))
                 .await;

@@ -16,14 +16,15 @@ const GROUPS_MAX: usize = 100_000;
 /// Most problems of one link.
 const PROBLEMS_MAX: usize = 64;
 
-/// The progress of a partition that this node leads. The *copy* is here while the topic pulls, and there otherwise.
+/// The progress of a partition that this node leads. The *copy* is the local log while the topic pulls, and the remote
+/// log otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// In this leader epoch, the two logs were compared and found equal as far as both reach, and nothing has put that
     /// in doubt since. A topic changes its direction only while this holds.
     pub joined: bool,
-    /// The high watermark there, as last seen or acknowledged.
-    pub end_there: Option<Offset>,
+    /// The remote high watermark, as last seen or acknowledged.
+    pub remote_end: Option<Offset>,
     /// The copy has acknowledged every record that the other side had acknowledged at this time. Negative for a time
     /// before this process started.
     pub complete_at_ms: Option<i64>,
@@ -38,8 +39,8 @@ pub struct Progress {
 /// A group that this node coordinates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupProgress {
-    pub members_here: u32,
-    pub members_there: Option<u32>,
+    pub local_members: u32,
+    pub remote_members: Option<u32>,
     /// Time at which its offsets were last known to be copied.
     pub synced_at_ms: Option<u64>,
     /// Reason why its offsets are not copied.
@@ -49,15 +50,15 @@ pub struct GroupProgress {
 /// Counters of one link since this process started.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Bytes copied from there.
+    /// Bytes copied from the remote cluster.
     pub bytes_in: AtomicU64,
     /// Bytes copied back.
     pub bytes_out: AtomicU64,
-    /// Offsets cut here by rewinds, including those of markers and aborted records.
+    /// Offsets cut locally by rewinds, including those of markers and aborted records.
     pub cut_records: AtomicU64,
     /// Offsets deleted before they were copied, in either direction.
     pub missed_records: AtomicU64,
-    /// Records that others wrote there after the cutover.
+    /// Records that others wrote to the remote cluster after the cutover.
     pub stray_writes: AtomicU64,
 }
 
@@ -68,21 +69,21 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct OfLink {
+struct LinkProgress {
     counters: Arc<Counters>,
     groups: BTreeMap<Arc<str>, GroupProgress>,
     problems: BTreeMap<String, String>,
     writers: BTreeMap<TopicPartition, Vec<String>>,
 }
 
-/// See the module.
+/// The progress, counters and problems of each link on this node.
 #[derive(Default)]
-pub struct Board {
+pub struct ProgressTracker {
     partitions: Mutex<BTreeMap<TopicPartition, Entry>>,
-    links: Mutex<BTreeMap<Arc<str>, OfLink>>,
+    links: Mutex<BTreeMap<Arc<str>, LinkProgress>>,
 }
 
-impl Board {
+impl ProgressTracker {
     /// Changes the progress of a partition that this node leads in `epoch`, in which its topic has `state`. A writer of
     /// an earlier epoch is ignored.
     pub fn update(
@@ -128,12 +129,12 @@ impl Board {
         self.links.lock().get(link).map(|of| of.groups.clone()).unwrap_or_default()
     }
 
-    /// Replaces the producers that still write there, by closing partition.
+    /// Replaces the producers that still write to the remote cluster, by closing partition.
     pub fn set_writers(&self, link: &Arc<str>, writers: BTreeMap<TopicPartition, Vec<String>>) {
         self.links.lock().entry(link.clone()).or_default().writers = writers;
     }
 
-    /// Returns the producers that still write there. Only the metadata leader knows them.
+    /// Returns the producers that still write to the remote cluster. Only the metadata leader knows them.
     pub fn writers(&self, link: &str) -> BTreeMap<TopicPartition, Vec<String>> {
         self.links.lock().get(link).map(|of| of.writers.clone()).unwrap_or_default()
     }
@@ -176,9 +177,9 @@ impl Entry {
     /// The part of the progress that still holds in a later epoch, so that the lag stays known while the other side is
     /// unreachable.
     fn inherited(&self, pulls: bool) -> Progress {
-        let Progress { end_there, complete_at_ms, verified, .. } = self.progress;
+        let Progress { remote_end, complete_at_ms, verified, .. } = self.progress;
         match self.pulls == pulls {
-            true => Progress { end_there, complete_at_ms, verified, ..Progress::default() },
+            true => Progress { remote_end, complete_at_ms, verified, ..Progress::default() },
             false => Progress { verified, ..Progress::default() },
         }
     }
@@ -192,13 +193,13 @@ mod tests {
     #[test]
     fn a_new_epoch_keeps_the_lag_but_must_join_again() {
         let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
-        let board = Board::default();
+        let tracker = ProgressTracker::default();
         let join = |progress: &mut Progress| (progress.joined, progress.complete_at_ms) = (true, Some(7));
-        board.update(tp, LeaderEpoch(1), LinkState::Copying, join);
-        board.update(tp, LeaderEpoch(2), LinkState::Closing, |_| {});
-        board.update(tp, LeaderEpoch(1), LinkState::Copying, join);
-        let closing = board.progress(tp, LeaderEpoch(2), LinkState::Closing);
+        tracker.update(tp, LeaderEpoch(1), LinkState::Copying, join);
+        tracker.update(tp, LeaderEpoch(2), LinkState::Closing, |_| {});
+        tracker.update(tp, LeaderEpoch(1), LinkState::Copying, join);
+        let closing = tracker.progress(tp, LeaderEpoch(2), LinkState::Closing);
         assert_eq!((closing.joined, closing.complete_at_ms), (false, Some(7)));
-        assert_eq!(board.progress(tp, LeaderEpoch(3), LinkState::Open), Progress::default());
+        assert_eq!(tracker.progress(tp, LeaderEpoch(3), LinkState::Open), Progress::default());
     }
 }

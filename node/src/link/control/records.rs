@@ -20,7 +20,7 @@ pub async fn verify(
     ask_leader(links, (&request.link, &request.topic, request.partition), Kind::Verify, &request).await
 }
 
-pub(super) async fn verify_here(
+pub(super) async fn verify_locally(
     links: &Links,
     image: &Image,
     request: v1::VerifyLinkRequest,
@@ -36,7 +36,7 @@ pub async fn read_strays(
     ask_leader(links, (&request.link, &request.topic, request.partition), Kind::ReadStrays, &request).await
 }
 
-pub(super) async fn read_strays_here(
+pub(super) async fn read_strays_locally(
     links: &Links,
     image: &Image,
     request: v1::ReadStraysRequest,
@@ -52,7 +52,7 @@ pub async fn add_strays(
     ask_leader(links, (&request.link, &request.topic, request.partition), Kind::AddStrays, &request).await
 }
 
-pub(super) async fn add_strays_here(
+pub(super) async fn add_strays_locally(
     links: &Links,
     image: &Image,
     request: v1::AddStraysRequest,
@@ -99,7 +99,7 @@ pub async fn list_lost(
     Ok(v1::ListLostResponse { error: None, ranges, silent_nodes })
 }
 
-pub(super) async fn list_lost_here(
+pub(super) async fn list_lost_locally(
     links: &Links,
     image: &Image,
     request: v1::ListLostRequest,
@@ -141,14 +141,14 @@ pub async fn read_lost(
     nodes::ask(links, &image, node, Kind::ReadLost, &request).await
 }
 
-pub(super) async fn read_lost_here(
+pub(super) async fn read_lost_locally(
     links: &Links,
     image: &Image,
     request: v1::ReadLostRequest,
 ) -> Result<v1::LinkRecordsResponse, ServeError> {
     let asked = request.range.unwrap_or_default();
     let from = Offset(request.offset);
-    // The client's right was checked for the name in the request.
+    // The client's permission was checked for the name in the request.
     let is_asked = |range: &LostRange| range.id == asked.id && name_of(image, range.tp.topic) == asked.topic;
     let Some(range) = on_disk(links, Store::lost_ranges).await?.into_iter().find(is_asked) else {
         return Err(ServeError::LinkRefused(format!("node {} keeps no such records", links.context.id)));

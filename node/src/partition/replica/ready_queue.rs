@@ -15,7 +15,7 @@ const BULK_PARTITIONS_MAX: usize = 10_000;
 /// Ready partitions, and those that the follower copies as a new replica while the limit on copying is
 /// exceeded.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct ReadyQueue {
     ready: VecDeque<TopicPartition>,
     ready_bulk: VecDeque<TopicPartition>,
     /// The partitions in these two queues.
@@ -27,7 +27,7 @@ pub struct Turns {
     last: Option<TopicPartition>,
 }
 
-impl Turns {
+impl ReadyQueue {
     pub fn add(&mut self, ready: Vec<TopicPartition>) {
         for tp in ready {
             if self.queued.insert(tp) {
@@ -108,16 +108,16 @@ mod tests {
     #[tokio::test]
     async fn a_small_write_passes_bulk_but_cannot_starve_it() {
         let limit = Throttle::new(1_000_000);
-        let mut turns = Turns::default();
+        let mut queue = ReadyQueue::default();
         for bulk in 1..4 {
-            turns.served(tp(bulk), LARGE_WRITE_BYTES);
+            queue.served(tp(bulk), LARGE_WRITE_BYTES);
         }
-        turns.add((1..4).map(tp).collect());
+        queue.add((1..4).map(tp).collect());
         let mut order = Vec::new();
         for _ in 0..3 {
-            turns.add(vec![tp(0)]);
-            turns.begin_message(&limit);
-            order.extend(turns.next(&limit));
+            queue.add(vec![tp(0)]);
+            queue.begin_message(&limit);
+            order.extend(queue.next(&limit));
         }
         assert_eq!(order, [tp(0), tp(1), tp(0)]);
     }
@@ -126,19 +126,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn copies_use_their_limit_and_take_turns_on_a_stream_that_is_always_busy() {
         let limit = Throttle::new(1_000_000);
-        let mut turns = Turns::default();
+        let mut queue = ReadyQueue::default();
         let mut sent = BTreeMap::new();
         let begin = Instant::now();
         while begin.elapsed() < Duration::from_secs(30) {
-            turns.add((0..4).map(tp).collect());
-            turns.begin_message(&limit);
+            queue.add((0..4).map(tp).collect());
+            queue.begin_message(&limit);
             let mut room = 2;
             while room > 0
-                && let Some(next) = turns.next(&limit)
+                && let Some(next) = queue.next(&limit)
             {
                 if next != tp(0) {
                     if limit.pause().is_some() {
-                        turns.delay(next);
+                        queue.delay(next);
                         continue;
                     }
                     limit.spend(100_000, 0);
@@ -152,6 +152,6 @@ mod tests {
         for copy in 1..4 {
             assert!((90..=110).contains(&sent[&tp(copy)]), "{sent:?}");
         }
-        assert!(turns.delayed.len() <= 3 && turns.ready.len() < 10, "{turns:?}");
+        assert!(queue.delayed.len() <= 3 && queue.ready.len() < 10, "{queue:?}");
     }
 }

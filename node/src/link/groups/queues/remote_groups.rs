@@ -1,10 +1,10 @@
 //! Reads the share groups of the other cluster, and changes those of Kafka.
 
-use super::super::exchange::{Exchange, GROUPS_AT_ONCE, Unequal, in_time};
-use super::super::there::{check, exists};
+use super::super::exchange::{Exchange, GROUPS_AT_ONCE, SyncError, in_time};
+use super::super::requests::{check, exists};
 use crate::error::ServeError;
 use crate::link::catalog::describe::{GROUP, group_settings_of, resource};
-use crate::link::catalog::peer::{self, Question, QueuesPage};
+use crate::link::catalog::peer::{self, PeerRequest, QueuesPage};
 use crate::link::catalog::tags::TAG;
 use crate::link::remote::{Remote, RemoteError, Target};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use kafka_protocol::messages::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::link::catalog::settings::SettingsThere;
+use strandline_core::link::catalog::settings::RemoteSettings;
 use strandline_kafka::requests::{text, topic_name};
 use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::DELIVERY_DELAY_MAX_MS;
@@ -39,19 +39,19 @@ const PAGES_MAX: usize = 256;
 /// The progress of one group in the partitions of the link.
 pub type Positions = BTreeMap<TopicPartition, ShareCopy>;
 
-/// The share groups there. A group that is missing has no progress.
+/// The remote share groups. A group that is missing has no progress.
 #[derive(Default)]
-pub struct QueuesThere {
-    pub progress: BTreeMap<Arc<str>, Result<Positions, Unequal>>,
+pub struct RemoteQueues {
+    pub progress: BTreeMap<Arc<str>, Result<Positions, SyncError>>,
     /// The settings of a mirror's primary.
     pub primary_settings: Option<BTreeMap<Arc<str>, GroupConfigs>>,
-    pub kafka_settings: BTreeMap<Arc<str>, Result<SettingsThere, Unequal>>,
+    pub kafka_settings: BTreeMap<Arc<str>, Result<RemoteSettings, SyncError>>,
     /// The groups that have members in Kafka.
     pub running: BTreeSet<Arc<str>>,
 }
 
 /// Reads all groups of the link, or `only` one.
-pub async fn read(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+pub async fn read(exchange: &Exchange<'_>, only: Option<&str>) -> Result<RemoteQueues, SyncError> {
     match exchange.link.kind {
         LinkKind::Kafka => read_kafka(exchange, only).await,
         LinkKind::Strandline => read_primary(exchange, only).await,
@@ -65,7 +65,7 @@ pub fn is_wanted(exchange: &Exchange<'_>, only: Option<&str>, group: &str) -> bo
         && exchange.link.groups.matches(group)
 }
 
-/// The partition here that has the records of one there.
+/// The local partition that has the records of a remote one.
 fn counterpart(exchange: &Exchange<'_>, name: &str, id: Uuid, number: i32) -> Option<TopicPartition> {
     let Exchange { image, link, .. } = exchange;
     let tp = TopicPartition { topic: image.topic_by_name(name)?.id, partition: PartitionId(number) };
@@ -74,22 +74,22 @@ fn counterpart(exchange: &Exchange<'_>, name: &str, id: Uuid, number: i32) -> Op
         .then_some(tp)
 }
 
-async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<RemoteQueues, SyncError> {
     let invalid = |why: String| ServeError::OtherCluster(format!("its share groups are not valid: {why}"));
-    let mut there = QueuesThere::default();
+    let mut queues = RemoteQueues::default();
     let mut after = None;
     for _ in 0..PAGES_MAX {
-        let question = Question::Queues { only: only.map(Arc::from), after };
-        // A release that does not know the question has no share groups.
+        let question = PeerRequest::Queues { only: only.map(Arc::from), after };
+        // A release that does not know the request has no share groups.
         let Some(page) = in_time(peer::exchange(&exchange.image, &exchange.remote, question)).await? else {
-            return Ok(there);
+            return Ok(queues);
         };
         let page: QueuesPage = postcard::from_bytes(&page).map_err(|error| invalid(error.to_string()))?;
-        there.primary_settings = there.primary_settings.or(page.settings);
+        queues.primary_settings = queues.primary_settings.or(page.settings);
         for (group, topic, tp, ShareCopy { position, began_at_ms }) in page.progress {
             if is_wanted(exchange, only, &group)
                 && let Some(tp) = counterpart(exchange, &topic, tp.topic.0, tp.partition.0)
-                && let Ok(positions) = there.progress.entry(group).or_insert(Ok(Positions::new()))
+                && let Ok(positions) = queues.progress.entry(group).or_insert(Ok(Positions::new()))
             {
                 position.check().map_err(invalid)?;
                 let configs = exchange.image.topics.get(&tp.topic).map(|it| &it.configs);
@@ -98,7 +98,7 @@ async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Que
         }
         after = page.continues_after;
         if after.is_none() {
-            return Ok(there);
+            return Ok(queues);
         }
     }
     Err(invalid("their list does not end".to_owned()).into())
@@ -114,9 +114,9 @@ fn for_copy(position: SharePosition, configs: Option<&TopicConfigs>) -> SharePos
     }
 }
 
-async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<RemoteQueues, SyncError> {
     let remote = &exchange.remote;
-    let mut there = QueuesThere::default();
+    let mut queues = RemoteQueues::default();
     let mut groups = BTreeSet::new();
     let brokers = in_time(remote.metadata(Some(&[]))).await?.brokers;
     let request = ListGroupsRequest::default().with_types_filter(vec![text(SHARE)]);
@@ -124,7 +124,7 @@ async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Queue
         brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 5..=5, &request))).collect();
     for response in join_all(calls).await {
         let response = match response {
-            Err(Unequal::Remote(RemoteError::Unsupported(_))) => continue,
+            Err(SyncError::Remote(RemoteError::Unsupported(_))) => continue,
             response => response?,
         };
         RemoteError::check(response.error_code)?;
@@ -132,7 +132,7 @@ async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Queue
             let name: Arc<str> = group.group_id.as_str().into();
             let is_share = group.group_type.eq_ignore_ascii_case(SHARE);
             if is_share && is_wanted(exchange, only, &name) && groups.len() < MAX_GROUPS {
-                there.running.extend(group.group_state.eq_ignore_ascii_case("stable").then(|| name.clone()));
+                queues.running.extend(group.group_state.eq_ignore_ascii_case("stable").then(|| name.clone()));
                 groups.insert(name);
             }
         }
@@ -140,17 +140,18 @@ async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Queue
     for part in Vec::from_iter(groups).chunks(GROUPS_AT_ONCE) {
         let starts: Vec<_> = part.iter().map(|group| in_time(start_offsets(exchange, group))).collect();
         let starts = join_all(starts).await;
-        there.progress.extend(part.iter().cloned().zip(starts));
+        queues.progress.extend(part.iter().cloned().zip(starts));
         let resources = part.iter().map(|group| resource(GROUP, group)).collect();
         let request = DescribeConfigsRequest::default().with_resources(resources);
         let results = in_time(remote.call(Target::Any, 4..=4, &request)).await?.results;
         for group in part {
             let result = results.iter().find(|result| *result.resource_name == **group);
-            let settings = result.ok_or(Unequal::NoAnswer).and_then(|result| Ok(group_settings_of(result)?));
-            there.kafka_settings.insert(group.clone(), settings);
+            let settings =
+                result.ok_or(SyncError::NoResponse).and_then(|result| Ok(group_settings_of(result)?));
+            queues.kafka_settings.insert(group.clone(), settings);
         }
     }
-    Ok(there)
+    Ok(queues)
 }
 
 async fn start_offsets(exchange: &Exchange<'_>, group: &str) -> Result<Positions, RemoteError> {

@@ -10,7 +10,7 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::link::Links;
 use crate::link::catalog::{give_way, hand_over, selects, some_of};
-use crate::link::pull::records::compare_answer;
+use crate::link::pull::records::compare_response;
 use crate::link::remote::{Isolation, LATEST, Remote, RemoteError};
 use crate::partition::{CopyEnds, Partition, ReadUpTo};
 use futures::future::join_all;
@@ -30,7 +30,7 @@ use strandline_wire::v1;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Partitions whose last records are compared at once.
 const COMPARED_AT_ONCE: usize = 16;
-/// Source of the problem with topics that cannot join the link, on the board.
+/// Source of the problem with topics that cannot join the link, in the tracker.
 const PROBLEM: &str = "topics of other links";
 
 /// Adds the new topics of a primary to its link; the mirror copies only such topics. Only the metadata leader does.
@@ -43,7 +43,7 @@ pub async fn adopt_topics(links: &Links, name: &Arc<str>) {
             .links
             .get(name)
             .filter(|link| links.context.raft.is_leader() && !follows_access(&image, link));
-        links.board.set_problem(name, PROBLEM, link.and_then(|link| left_out(&image, link)));
+        links.tracker.set_problem(name, PROBLEM, link.and_then(|link| left_out(&image, link)));
         let Some(link) = link else { continue };
         // Without a role, this may be a new mirror, which must not offer the topics that it had before.
         let is_primary = image.links.role(name) == Some(LinkRole::Primary);
@@ -57,10 +57,10 @@ pub async fn adopt_topics(links: &Links, name: &Arc<str>) {
 }
 
 /// Returns the commands that give a link without topics its role, and a primary its topics.
-pub fn begin(image: &Image, link: &Link, is_primary: bool, now_ms: i64) -> Vec<Command> {
+pub fn begin(image: &Image, link: &Link, is_primary: bool, wall_ms: i64) -> Vec<Command> {
     let note =
         |is_primary| vec![LinkNote::Role(if is_primary { LinkRole::Primary } else { LinkRole::Mirror })];
-    let mut commands = if is_primary { adoptions(image, link, i64::MIN, now_ms) } else { Vec::new() };
+    let mut commands = if is_primary { adoptions(image, link, i64::MIN, wall_ms) } else { Vec::new() };
     if image.metadata_version >= LINK_ROLES_SINCE {
         commands.push(Command::AlterLinkNotes {
             link: link.name.clone(),
@@ -131,8 +131,8 @@ fn left_out(image: &Image, link: &Link) -> Option<String> {
 }
 
 /// Returns the commands that add the selected topics without a link to this one, as open topics.
-fn adoptions(image: &Image, link: &Link, created_from_ms: i64, now_ms: i64) -> Vec<Command> {
-    let open = LinkedTopic::new(link, None, LinkState::Open, now_ms);
+fn adoptions(image: &Image, link: &Link, created_from_ms: i64, wall_ms: i64) -> Vec<Command> {
+    let open = LinkedTopic::new(link, None, LinkState::Open, wall_ms);
     let new = image.topics.values().filter(|topic| image.links.topic(topic.id).is_none());
     let new = new.filter(|topic| selects(link, &topic.name) && topic.created_at_ms >= created_from_ms);
     orders::set_topics(
@@ -143,14 +143,14 @@ fn adoptions(image: &Image, link: &Link, created_from_ms: i64, now_ms: i64) -> V
 }
 
 /// A partition that this node leads, and whose topic does not pull.
-struct Watched {
+struct WatchedPartition {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     state: LinkState,
     copy: CopyWatch,
 }
 
-/// Follows the ends of the copy there.
+/// Follows the ends of the remote copy.
 pub async fn watch_copy(links: &Links, name: &str) {
     let mut interval = every(INTERVAL);
     let mut watched = Vec::new();
@@ -161,7 +161,7 @@ pub async fn watch_copy(links: &Links, name: &str) {
         let Some(link) = image.links.get(name).filter(|_| !watched.is_empty()) else { continue };
         let remote = links.remotes.get(link);
         drop(image);
-        let keys: Vec<_> = watched.iter().map(Watched::key).collect();
+        let keys: Vec<_> = watched.iter().map(WatchedPartition::key).collect();
         let listed = remote.list_offsets(&keys, LATEST, Isolation::Uncommitted).await;
         let now_ms = links.context.now_ms();
         for (one, end) in watched.iter_mut().zip(listed) {
@@ -180,7 +180,7 @@ pub async fn watch_copy(links: &Links, name: &str) {
 }
 
 /// Returns the partitions to watch now, with what is known of them, and notes their high watermarks.
-fn renew(links: &Links, image: &Image, link: &str, before: Vec<Watched>) -> Vec<Watched> {
+fn renew(links: &Links, image: &Image, link: &str, before: Vec<WatchedPartition>) -> Vec<WatchedPartition> {
     let mut known: BTreeMap<(TopicPartition, LeaderEpoch), CopyWatch> =
         before.into_iter().map(|one| ((one.partition.tp(), one.epoch), one.copy)).collect();
     let open = image.links.topics_of(link).filter(|(_, linked)| !linked.state.pulls());
@@ -192,15 +192,15 @@ fn renew(links: &Links, image: &Image, link: &str, before: Vec<Watched>) -> Vec<
         let state = ends.link_state.filter(|state| !state.pulls())?;
         let mut copy = known.remove(&(tp, epoch)).unwrap_or_default();
         if ends.is_settled {
-            copy.acknowledged_here(ends.high_watermark, now_ms);
+            copy.acknowledged_locally(ends.high_watermark, now_ms);
         }
-        Some(Watched { partition, epoch, state, copy })
+        Some(WatchedPartition { partition, epoch, state, copy })
     };
     open.flat_map(|(id, _)| partitions_of(image, id)).filter_map(watch).collect()
 }
 
 /// Compares the last records of the copies that are due, those that have waited longest first, for about one interval.
-async fn compare_tails(links: &Links, remote: &Remote, watched: &mut [Watched]) {
+async fn compare_tails(links: &Links, remote: &Remote, watched: &mut [WatchedPartition]) {
     let began_ms = links.context.now_ms();
     let mut due: Vec<_> = watched.iter_mut().filter(|one| one.copy.to_compare(began_ms).is_some()).collect();
     due.sort_by_key(|one| one.copy.compared_at_ms());
@@ -216,7 +216,7 @@ async fn compare_tails(links: &Links, remote: &Remote, watched: &mut [Watched]) 
     }
 }
 
-impl Watched {
+impl WatchedPartition {
     fn key(&self) -> (&str, i32) {
         (self.partition.topic(), self.partition.tp().partition.0)
     }
@@ -241,13 +241,13 @@ impl Watched {
     async fn differs_at(&self, links: &Links, remote: &Remote, offset: Offset) -> Result<bool, String> {
         let (topic, number) = self.key();
         let data = match remote.fetch(topic, number, offset.0, 1, Isolation::Committed).await {
-            // The log there is empty.
+            // The remote log is empty.
             Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => return Ok(false),
             fetched => fetched.map_err(|error| error.to_string())?,
         };
         let compared = async {
             let own = self.partition.read_for_copy(self.epoch, offset, 1, ReadUpTo::LogEnd).await?;
-            compare_answer(&links.context, self.partition.tp().topic, own, data, Vec::new(), None).await
+            compare_response(&links.context, self.partition.tp().topic, own, data, Vec::new(), None).await
         };
         Ok(compared.await.map_err(|error| error.to_string())?.comparison.difference.is_some())
     }
@@ -255,14 +255,14 @@ impl Watched {
     fn report(&self, links: &Links) {
         let copy = &self.copy;
         let now_ms = links.context.now_ms();
-        links.board.update(self.partition.tp(), self.epoch, self.state, |progress| {
+        links.tracker.update(self.partition.tp(), self.epoch, self.state, |progress| {
             progress.joined = copy.is_joined();
-            if copy.safe_end().zip(progress.end_there).is_some_and(|(end, before)| end < before) {
+            if copy.safe_end().zip(progress.remote_end).is_some_and(|(end, before)| end < before) {
                 progress.complete_at_ms = None;
             }
-            progress.end_there = copy.safe_end().or(progress.end_there);
+            progress.remote_end = copy.safe_end().or(progress.remote_end);
             progress.complete_at_ms = progress.complete_at_ms.max(copy.complete_at_ms().map(|ms| ms as i64));
-            progress.waiting = copy.hindrance().map(str::to_owned);
+            progress.waiting = copy.failure().map(str::to_owned);
             progress.stopped = copy.has_diverged(now_ms).then(|| {
                 "the other cluster has records that this one has not; if both are open, run `strandline mirror rejoin` \
                  on the one that was replaced"

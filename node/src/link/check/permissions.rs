@@ -1,5 +1,6 @@
-//! The rights of the link's user there, as the brokers tell them (KIP-430, from Kafka 2.3 on). There is one test for
-//! each row of the table in `ops/docs/operate/migrating.md` that no other request of the check covers.
+//! The permissions of the link's user on the remote cluster, as its brokers report them (KIP-430, from Kafka 2.3 on).
+//! There is one test for each row of the table in `ops/docs/operate/migrating.md` that no other request of the check
+//! covers.
 
 use super::{BROKERS_AT_ONCE, Survey};
 use crate::link::catalog::some_of;
@@ -22,9 +23,9 @@ const IDEMPOTENT_WRITE: i8 = 12;
 const GROUPS_PER_REQUEST: usize = 500;
 
 /// The operations that the link's user may do on the cluster and on some topics.
-pub struct Rights(MetadataResponse);
+pub struct Permissions(MetadataResponse);
 
-impl Rights {
+impl Permissions {
     /// Returns `None` if the brokers do not tell.
     pub async fn ask(remote: &Remote, topics: &[&str]) -> Result<Option<Self>, RemoteError> {
         let topics =
@@ -37,7 +38,7 @@ impl Rights {
         // Later versions lack the operations on the cluster.
         match remote.call(Target::Any, 8..=10, &request).await {
             Err(RemoteError::Unsupported(_)) => Ok(None),
-            response => Ok(Some(Rights(response?))),
+            response => Ok(Some(Permissions(response?))),
         }
     }
 
@@ -59,34 +60,39 @@ fn lacks(operations: i32, operation: i8) -> bool {
 }
 
 impl Survey<'_> {
-    /// Tests the rights for `--hold-deletes` and the way back.
+    /// Tests the permissions for `--hold-deletes` and reverse replication.
     pub(super) async fn judge_changes(
         &mut self,
         names: &[&str],
         compacted: &[&str],
     ) -> Result<(), RemoteError> {
-        let Some(rights) = Rights::ask(self.remote, names).await? else {
+        let Some(permissions) = Permissions::ask(self.remote, names).await? else {
             let message = "the brokers do not tell the permissions of the link's user, so those for reverse replication are not checked";
             self.remark("unknown-rights", message, "rehearse a rollback on a topic of its own");
             return Ok(());
         };
-        let mut unheld = rights.topics_without(ALTER_CONFIGS);
+        let mut unheld = permissions.topics_without(ALTER_CONFIGS);
         unheld.retain(|name| self.link.hold_deletes && compacted.contains(name));
-        self.lacks_right("AlterConfigs", &unheld);
+        self.lacks_permission("AlterConfigs", &unheld);
         if self.link.kind != LinkKind::Kafka {
             return Ok(());
         }
-        let on_cluster = |operation| Vec::from_iter(rights.cluster_lacks(operation).then_some("the cluster"));
-        self.hinders_way_back("Write", &rights.topics_without(WRITE), "records");
-        self.hinders_way_back("Alter", &rights.topics_without(ALTER), "new partitions");
-        if rights.cluster_lacks(CREATE) {
-            self.hinders_way_back("Create", &rights.topics_without(CREATE), "new topics with such names");
+        let on_cluster =
+            |operation| Vec::from_iter(permissions.cluster_lacks(operation).then_some("the cluster"));
+        self.hinders_reverse_replication("Write", &permissions.topics_without(WRITE), "records");
+        self.hinders_reverse_replication("Alter", &permissions.topics_without(ALTER), "new partitions");
+        if permissions.cluster_lacks(CREATE) {
+            self.hinders_reverse_replication(
+                "Create",
+                &permissions.topics_without(CREATE),
+                "new topics with such names",
+            );
         }
-        // Topic ids came with Kafka 2.8, which no longer asks for this right.
-        if self.there.topics.values().all(|topic| topic.id.is_none()) {
-            self.hinders_way_back("IdempotentWrite", &on_cluster(IDEMPOTENT_WRITE), "records");
+        // Topic ids came with Kafka 2.8, which no longer asks for this permission.
+        if self.remote_metadata.topics.values().all(|topic| topic.id.is_none()) {
+            self.hinders_reverse_replication("IdempotentWrite", &on_cluster(IDEMPOTENT_WRITE), "records");
         }
-        self.hinders_way_back(
+        self.hinders_reverse_replication(
             "ClusterAction",
             &on_cluster(CLUSTER_ACTION),
             "transactions, unless it has Write on the transactional ids that begin with 'strandline-link-'",
@@ -94,7 +100,8 @@ impl Survey<'_> {
         Ok(())
     }
 
-    /// Tests the rights on groups, which come by their coordinator. A user who may describe the cluster gets all listed.
+    /// Tests the permissions on groups, which come by their coordinator. A user who may describe the cluster gets all
+    /// listed.
     pub(super) async fn judge_groups(
         &mut self,
         groups: &BTreeMap<i32, Vec<String>>,
@@ -120,22 +127,22 @@ impl Survey<'_> {
                 }
             }
         }
-        self.lacks_right("Describe", &hidden);
-        self.hinders_way_back("Read", &read_only, "offsets");
+        self.lacks_permission("Describe", &hidden);
+        self.hinders_reverse_replication("Read", &read_only, "offsets");
         Ok(())
     }
 
-    pub(super) fn lacks_right(&mut self, right: &str, names: &[impl std::fmt::Display]) {
+    pub(super) fn lacks_permission(&mut self, permission: &str, names: &[impl std::fmt::Display]) {
         if !names.is_empty() {
-            let message = format!("the link's user lacks {right} on {}", some_of(names));
+            let message = format!("the link's user lacks {permission} on {}", some_of(names));
             self.obstacle("missing-right", message, "grant it on the other cluster, or exclude the names");
         }
     }
 
-    fn hinders_way_back(&mut self, right: &str, names: &[impl std::fmt::Display], of: &str) {
+    fn hinders_reverse_replication(&mut self, permission: &str, names: &[impl std::fmt::Display], of: &str) {
         if !names.is_empty() {
             let message = format!(
-                "the link's user lacks {right} on {}, so there is no reverse replication for {of}",
+                "the link's user lacks {permission} on {}, so there is no reverse replication for {of}",
                 some_of(names)
             );
             self.remark(

@@ -11,16 +11,18 @@ use strandline_metadata::{Command, Image};
 /// Most notes that one round removes.
 const NOTES_PER_ROUND: usize = 500;
 
-/// Removes the notes of topics that are gone there too. A mirror keeps none, because it follows its primary.
-pub(super) async fn forget(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
+/// Removes the notes of topics that are gone on the remote cluster too. A mirror keeps none, because it follows its
+/// primary.
+pub(super) async fn forget(round: &Round<'_>, remote_metadata: &Metadata) -> Result<(), Failure> {
     let link = &round.link.name;
     let is_mirror = round.image.links.role(link) == Some(LinkRole::Mirror);
     let mut remove = Vec::new();
     let mut missing = Vec::new();
     for note in round.image.links.notes_of(link) {
-        let LinkNote::DeletedHere { topic, id_there } = note else { continue };
-        let found = there.topics.get(&**topic);
-        if is_mirror || found.and_then(|found| found.id.zip(*id_there)).is_some_and(|(id, known)| id != known)
+        let LinkNote::DeletedHere { topic, id_there: remote_id } = note else { continue };
+        let found = remote_metadata.topics.get(&**topic);
+        if is_mirror
+            || found.and_then(|found| found.id.zip(*remote_id)).is_some_and(|(id, known)| id != known)
         {
             remove.push(note.clone());
         } else if found.is_none() && missing.len() < NOTES_PER_ROUND {
@@ -28,7 +30,7 @@ pub(super) async fn forget(round: &Round<'_>, there: &Metadata) -> Result<(), Fa
         }
     }
     let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
-    let witnesses = topics::ask_witnesses(round, there, &names).await;
+    let witnesses = topics::ask_witnesses(round, remote_metadata, &names).await;
     for (name, note) in missing {
         let agrees = |witness: &Metadata| witness.failed.get(name) == Some(&UnknownTopicOrPartition);
         remove.extend((!witnesses.is_empty() && witnesses.iter().all(agrees)).then(|| note.clone()));
@@ -40,7 +42,7 @@ pub(super) async fn forget(round: &Round<'_>, there: &Metadata) -> Result<(), Fa
     Ok(())
 }
 
-/// Returns the command after which these topics are copied again, if all of them were deleted here.
+/// Returns the command after which these topics are copied again, if all of them were deleted locally.
 pub fn revive(image: &Image, link: &Link, names: &[String]) -> Option<Command> {
     let note_of = |name: &String| {
         let is_own =
@@ -54,18 +56,21 @@ pub fn revive(image: &Image, link: &Link, names: &[String]) -> Option<Command> {
 
 /// Closes the topics of a former primary that were deleted in the promoted cluster. They end like any copy of a deleted
 /// topic. That takes two rounds, because their transactions must end first.
-pub(super) async fn close(walk: &Walk<'_>, there: &Metadata) -> Result<(), Failure> {
-    let Some(side) = walk.there.as_ref().filter(|_| walk.follows()) else { return Ok(()) };
+pub(super) async fn close(walk: &Walk<'_>, remote_metadata: &Metadata) -> Result<(), Failure> {
+    let Some(side) = walk.remote.as_ref().filter(|_| walk.follows()) else { return Ok(()) };
     let round = &walk.round;
-    let now_ms = walk.round.context.env.wall_clock_ms();
+    let wall_ms = walk.round.context.env.wall_clock_ms();
     let all: Vec<_> = round.topics().collect();
     for (topic, linked) in all {
         let note = LinkNote::DeletedHere { topic: topic.name.clone(), id_there: Some(topic.id.0) };
-        if linked.state.pulls() || !side.notes.contains(&note) || there.topics.contains_key(&*topic.name) {
+        if linked.state.pulls()
+            || !side.notes.contains(&note)
+            || remote_metadata.topics.contains_key(&*topic.name)
+        {
             continue;
         }
         let state = if linked.state == LinkState::Open { LinkState::Returning } else { LinkState::Copying };
-        let next = LinkedTopic { mark: Some(TopicMark::Deleted), ..linked.in_state(state, now_ms) };
+        let next = LinkedTopic { mark: Some(TopicMark::Deleted), ..linked.in_state(state, wall_ms) };
         round.set_topic(topic.id, next).await?;
         tracing::warn!(link = %round.link.name, topic = %topic.name, "the topic was deleted in the primary, and is {state} now");
     }

@@ -1,5 +1,6 @@
-//! The work that the metadata's leader does for the way back of a whole link: it gets the producer id, maintains the
-//! fence, creates there the topics and partitions that were created here, and looks for writes that no copy would notice.
+//! Maintenance of a whole link's reverse replication. The metadata's leader gets the producer id, maintains the fence,
+//! creates on the remote cluster the topics and partitions that were created locally, and looks for writes that no copy
+//! would notice.
 
 use super::fence;
 use crate::env::metadata::PROPOSE_DEADLINE;
@@ -13,7 +14,7 @@ use kafka_protocol::messages::{CreatePartitionsRequest, InitProducerIdRequest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::push::{created_here, settings_there};
+use strandline_core::link::push::{created_locally, remote_settings};
 use strandline_kafka::requests::{create_topic, topic_name};
 use strandline_metadata::configs::DEAD_LETTERS_ENABLE;
 use strandline_metadata::links::{Link, LinkKind, LinkState, LinkTopicChange, LinkedTopic};
@@ -22,17 +23,17 @@ use strandline_metadata::{Command, Image, Rejection, Topic};
 use strandline_record::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Most rules or topics that one round changes there.
+/// Most remote rules or topics that one round changes.
 pub(super) const CHANGES_MAX: usize = 200;
 /// Shortest and longest pause between rounds. A change of the metadata ends the longer one.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time for which the other cluster may work on a new topic or partition.
 const CREATE_TIMEOUT_MS: i32 = 5_000;
-/// Interval between looks for writes there that no copy would notice, and the time for one.
+/// Interval between checks for remote writes that no copy would notice, and the time for one.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The parts of a round: the key of each problem on the board, and the beginning of its text.
+/// The parts of a round: the key of each problem in the tracker, and the beginning of its text.
 const PARTS: [(&str, &str); 5] = [
     ("producer id", "records cannot be copied back without a producer id"),
     ("fence", "the ACL that denies writes there cannot be changed"),
@@ -41,7 +42,7 @@ const PARTS: [(&str, &str); 5] = [
     ("writes there", "the other cluster may have records that this one lacks"),
 ];
 
-/// One look at a link.
+/// One round of a link's maintenance.
 pub(super) struct Round<'a> {
     pub links: &'a Links,
     pub image: Arc<Image>,
@@ -53,36 +54,36 @@ pub(super) struct Round<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RoundError {
     #[error(transparent)]
-    There(#[from] RemoteError),
+    Remote(#[from] RemoteError),
     #[error(transparent)]
-    Here(#[from] ServeError),
+    Local(#[from] ServeError),
     #[error("{0}")]
     Lasting(String),
 }
 
 /// The state that a node keeps between rounds while it leads.
 #[derive(Default)]
-struct Memory {
-    fence: fence::Checked,
+struct RoundState {
+    fence: fence::LastCheck,
     watched_at: Option<Instant>,
-    /// The number of partitions that each grown topic is known to have there.
+    /// The number of partitions that each grown topic is known to have remotely.
     grown: BTreeMap<TopicId, i32>,
 }
 
 pub(super) async fn run(links: &Links, name: &Arc<str>) {
     let mut changes = links.changes();
-    let mut memory = Memory::default();
+    let mut round_state = RoundState::default();
     loop {
         let image = links.context.image();
         let is_led = |link: &Arc<Link>| link.kind == LinkKind::Kafka && links.context.raft.is_leader();
         if let Some(link) = image.links.get(name).cloned().filter(is_led) {
             let round = Round { links, remote: links.remotes.get(&link), link, image };
-            Box::pin(round.run(&mut memory)).await;
+            Box::pin(round.run(&mut round_state)).await;
         } else {
             drop(image);
-            memory = Memory::default();
-            links.board.set_problem(name, fence::LIFTED, None);
-            PARTS.iter().for_each(|(key, _)| links.board.set_problem(name, key, None));
+            round_state = RoundState::default();
+            links.tracker.set_problem(name, fence::LIFTED, None);
+            PARTS.iter().for_each(|(key, _)| links.tracker.set_problem(name, key, None));
         }
         sleep(PAUSE_MIN).await;
         let _ = timeout(PAUSE_MAX, changes.changed()).await;
@@ -90,19 +91,20 @@ pub(super) async fn run(links: &Links, name: &Arc<str>) {
 }
 
 impl Round<'_> {
-    async fn run(&self, memory: &mut Memory) {
+    async fn run(&self, round_state: &mut RoundState) {
         let [producer, fence, topics, partitions, writes] = PARTS;
-        self.report(fence, fence::maintain(self, &mut memory.fence).await);
+        self.report(fence, fence::maintain(self, &mut round_state.fence).await);
         if self.link.way_back && !self.link.paused {
             self.report(producer, self.get_producer().await);
             self.report(topics, self.create_topics().await);
-            self.report(partitions, self.create_partitions(&mut memory.grown).await);
+            self.report(partitions, self.create_partitions(&mut round_state.grown).await);
         } else {
             [producer, topics, partitions].into_iter().for_each(|part| self.report(part, Ok(())));
         }
         if self.image.links.topics_of(&self.link.name).all(|(_, linked)| linked.state.pulls()) {
             self.report(writes, Ok(()));
-        } else if !self.link.paused && memory.watched_at.is_none_or(|at| at.elapsed() >= WATCH_INTERVAL) {
+        } else if !self.link.paused && round_state.watched_at.is_none_or(|at| at.elapsed() >= WATCH_INTERVAL)
+        {
             // Without a response the problem stays as it was. The catalog reports a cluster that is unreachable.
             let watch = compare::unwatched_writes(self.links, &self.image, &self.link);
             if let Ok(Ok(found)) = timeout(WATCH_INTERVAL, watch).await {
@@ -111,7 +113,7 @@ impl Round<'_> {
                     if found.is_empty() { Ok(()) } else { Err(RoundError::Lasting(some_of(&found))) },
                 );
             }
-            memory.watched_at = Some(Instant::now());
+            round_state.watched_at = Some(Instant::now());
         }
     }
 
@@ -122,13 +124,13 @@ impl Round<'_> {
     fn report(&self, (key, text): (&str, &str), outcome: Result<(), RoundError>) {
         let problem = match outcome {
             Ok(()) => None,
-            Err(RoundError::Here(ServeError::Rejected(Rejection::Outdated { .. }))) => return,
+            Err(RoundError::Local(ServeError::Rejected(Rejection::Outdated { .. }))) => return,
             Err(error) => Some(format!("{text}: {error}")),
         };
-        self.links.board.set_problem(&self.link.name, key, problem);
+        self.links.tracker.set_problem(&self.link.name, key, problem);
     }
 
-    /// Gets the producer id as soon as a topic closes, so that it is there when the topic opens.
+    /// Gets the producer id as soon as a topic closes, so that it is ready when the topic opens.
     async fn get_producer(&self) -> Result<(), RoundError> {
         let is_needed = |topic: &LinkedTopic| topic.way_back && topic.state != LinkState::Copying;
         if self.link.producer.is_some()
@@ -161,19 +163,19 @@ impl Round<'_> {
     }
 
     async fn create_topics(&self) -> Result<(), RoundError> {
-        let topics: Vec<_> = created_here(&self.image, &self.link).take(CHANGES_MAX).collect();
+        let topics: Vec<_> = created_locally(&self.image, &self.link).take(CHANGES_MAX).collect();
         if topics.is_empty() {
             return Ok(());
         }
         let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
-        let there = self.remote.metadata(Some(&names)).await?;
+        let remote_metadata = self.remote.metadata(Some(&names)).await?;
         let mut failures = Vec::new();
         for topic in topics {
-            match self.create_topic(topic, &there).await {
-                Err(RoundError::There(error)) if error.is_transient() => {
+            match self.create_topic(topic, &remote_metadata).await {
+                Err(RoundError::Remote(error)) if error.is_transient() => {
                     self.remote.forget(Target::Controller)
                 }
-                Err(error @ RoundError::Here(_)) => return Err(error),
+                Err(error @ RoundError::Local(_)) => return Err(error),
                 Err(error) => failures.push(format!("'{}' ({error})", topic.name)),
                 Ok(()) => {}
             }
@@ -181,14 +183,14 @@ impl Round<'_> {
         if failures.is_empty() { Ok(()) } else { Err(RoundError::Lasting(some_of(&failures))) }
     }
 
-    /// Creates the topic there. A later round finds it, empty, and adds it to the link.
-    async fn create_topic(&self, topic: &Topic, there: &Metadata) -> Result<(), RoundError> {
-        let Some(existing) = there.topics.get(&*topic.name) else {
+    /// Creates the remote topic. A later round finds it, empty, and adds it to the link.
+    async fn create_topic(&self, topic: &Topic, remote_metadata: &Metadata) -> Result<(), RoundError> {
+        let Some(existing) = remote_metadata.topics.get(&*topic.name) else {
             let replicas =
                 self.image.intended_replicas(TopicPartition { topic: topic.id, partition: PartitionId(0) });
-            let replicas = replicas.min(there.brokers.len()) as i16;
+            let replicas = replicas.min(remote_metadata.brokers.len()) as i16;
             let defaults = self.links.context.topic_defaults(&self.image);
-            let mut settings = settings_there(topic, &defaults);
+            let mut settings = remote_settings(topic, &defaults);
             if let Some(value) = topic.configs.get(DEAD_LETTERS_ENABLE) {
                 settings.push((DEAD_LETTERS_ENABLE, value));
                 match self.create_with(topic, replicas, &settings).await {
@@ -207,10 +209,10 @@ impl Round<'_> {
                 "a topic with this name and other records exists there".to_owned(),
             ));
         }
-        let now_ms = self.links.context.clock.wall_ms();
+        let wall_ms = self.links.context.clock.wall_ms();
         let opened_at = vec![Offset::ZERO; partitions.len().min(topic.partitions as usize)];
         let linked =
-            LinkedTopic { opened_at, ..LinkedTopic::new(&self.link, existing.id, LinkState::Open, now_ms) };
+            LinkedTopic { opened_at, ..LinkedTopic::new(&self.link, existing.id, LinkState::Open, wall_ms) };
         let link = self.link.name.clone();
         let changes = vec![LinkTopicChange::new(topic.id, Some(linked))];
         Ok(self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await?)

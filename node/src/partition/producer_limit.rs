@@ -4,7 +4,7 @@
 use super::Partition;
 use crate::access;
 use crate::error::ServeError;
-use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
+use strandline_limits::{AffectedClients, Bottleneck, ClientName, Limit, Owner};
 use strandline_storage::{AppendError, ProducerOwner};
 
 /// Returns the owner of a client's producers.
@@ -23,7 +23,7 @@ impl Partition {
             }
             None => Owner::Unknown,
         };
-        let affected = Affected::Partition(self.topic.clone(), self.tp.partition.0);
+        let affected = AffectedClients::Partition(self.topic.clone(), self.tp.partition.0);
         self.context.bottlenecks.refused(Bottleneck { limit: Limit::Producers, owner, affected });
         self.context.meters.refused_producers.inc();
         ServeError::TooManyProducers(error.to_string())

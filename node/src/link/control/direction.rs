@@ -1,4 +1,5 @@
-//! Completes the changes of direction in a link to Kafka, on the metadata leader. `core::link::turn` decides.
+//! Completes the changes of direction in a link to Kafka, on the metadata leader. `core::link::direction_change`
+//! decides.
 
 use super::{orders, status};
 use crate::env::clock::every;
@@ -12,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::turn::{Closing, Reported, has_returned};
+use strandline_core::link::direction_change::{ClosingWatch, PartitionReport, has_returned};
 use strandline_metadata::Image;
 use strandline_metadata::links::{Link, LinkState, LinkTopicChange, LinkedTopic};
 use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
@@ -20,27 +21,27 @@ use strandline_wire::v1;
 
 /// Interval between two looks at topics that are closing or returning.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between two questions for the producers that still write there.
+/// Interval between two questions for the producers that still write to the remote cluster.
 const WRITERS_INTERVAL_MS: u64 = 1_000;
 /// Time for their responses.
 const WRITERS_DEADLINE: Duration = Duration::from_millis(500);
 /// Most partitions whose producers are asked for at once, and most producers named for one.
 const WRITERS_PARTITIONS_MAX: usize = 32;
 const WRITERS_MAX: usize = 5;
-/// Source of this task's problems on the board.
+/// Source of this task's problems in the tracker.
 const PROBLEM: &str = "cutover";
 
 #[derive(Default)]
-struct Turns {
+struct DirectionChanges {
     /// By topic and its version, so that each cutover has its own quiet time.
-    closing: BTreeMap<(TopicId, u64), Closing>,
-    /// The ends there when the writers were last looked for, and that time.
+    closing: BTreeMap<(TopicId, u64), ClosingWatch>,
+    /// The remote ends when the writers were last looked for, and that time.
     ends: BTreeMap<TopicPartition, Offset>,
     writers_at_ms: u64,
 }
 
 /// A topic that is closing or returning.
-struct Turning<'a> {
+struct ChangingTopic<'a> {
     id: TopicId,
     linked: &'a LinkedTopic,
     info: &'a v1::LinkTopicInfo,
@@ -48,7 +49,7 @@ struct Turning<'a> {
 
 pub async fn run(links: &Arc<Links>, name: &Arc<str>) {
     let mut interval = every(INTERVAL);
-    let mut turns = None::<Turns>;
+    let mut direction_changes = None::<DirectionChanges>;
     loop {
         interval.tick().await;
         let image = links.context.image();
@@ -57,19 +58,19 @@ pub async fn run(links: &Arc<Links>, name: &Arc<str>) {
             && image.links.topics_of(name).any(|(_, linked)| is_turning(linked.state));
         match image.links.get(name).filter(|link| is_due && !link.paused) {
             Some(link) => {
-                let problem = turns.get_or_insert_default().look(links, &image, link).await.err();
-                links.board.set_problem(name, PROBLEM, problem);
+                let problem = direction_changes.get_or_insert_default().look(links, &image, link).await.err();
+                links.tracker.set_problem(name, PROBLEM, problem);
             }
-            None if turns.take().is_some() => {
-                links.board.set_problem(name, PROBLEM, None);
-                links.board.set_writers(name, BTreeMap::new());
+            None if direction_changes.take().is_some() => {
+                links.tracker.set_problem(name, PROBLEM, None);
+                links.tracker.set_writers(name, BTreeMap::new());
             }
             None => {}
         }
     }
 }
 
-impl Turns {
+impl DirectionChanges {
     async fn look(&mut self, links: &Arc<Links>, image: &Image, link: &Arc<Link>) -> Result<(), String> {
         let Some(info) = status::gather(links, image, &link.name).await.pop() else { return Ok(()) };
         let in_state = |state| {
@@ -77,14 +78,14 @@ impl Turns {
                 let id = image.topic_by_name(&info.name)?.id;
                 let linked =
                     image.links.topic(id).filter(|linked| linked.state == state && !linked.is_stopped())?;
-                Some(Turning { id, linked, info })
+                Some(ChangingTopic { id, linked, info })
             })
         };
-        let now_ms = links.context.clock.wall_ms();
+        let wall_ms = links.context.clock.wall_ms();
         let returned = in_state(LinkState::Returning).filter(|topic| has_returned(&topic.reported()));
-        let changes = returned.map(|topic| topic.change(topic.linked.in_state(LinkState::Copying, now_ms)));
+        let changes = returned.map(|topic| topic.change(topic.linked.in_state(LinkState::Copying, wall_ms)));
         propose(links, image, link, changes.collect()).await;
-        let closing: Vec<Turning> = in_state(LinkState::Closing).collect();
+        let closing: Vec<ChangingTopic> = in_state(LinkState::Closing).collect();
         self.open_quiet(links, image, link, &closing).await
     }
 
@@ -93,7 +94,7 @@ impl Turns {
         links: &Arc<Links>,
         image: &Image,
         link: &Arc<Link>,
-        topics: &[Turning<'_>],
+        topics: &[ChangingTopic<'_>],
     ) -> Result<(), String> {
         let remote = links.remotes.get(link);
         let asked = keys(topics.iter());
@@ -110,11 +111,11 @@ impl Turns {
             let own: Vec<_> = listed.by_ref().take(topic.info.partitions.len()).collect();
             match own.into_iter().map(|end| end.map(|end| Offset(end.offset))).collect::<Result<Vec<_>, _>>()
             {
-                Ok(there) => {
+                Ok(remote_ends) => {
                     let tp = |number| TopicPartition { topic: topic.id, partition: PartitionId(number) };
-                    ends.extend((0..).map(tp).zip(there.iter().copied()));
-                    if closing.may_open(&topic.reported(), &there, times, link.quiet_ms) {
-                        ready.push((topic, there));
+                    ends.extend((0..).map(tp).zip(remote_ends.iter().copied()));
+                    if closing.may_open(&topic.reported(), &remote_ends, times, link.quiet_ms) {
+                        ready.push((topic, remote_ends));
                     }
                 }
                 Err(error) => result = Err(format!("topic '{}' cannot open: {error}", topic.info.name)),
@@ -129,19 +130,19 @@ impl Turns {
             let moved =
                 self.ends.iter().filter(|(tp, end)| before.get(*tp).is_some_and(|before| before != *end));
             let moved: Vec<_> = moved.map(|(tp, _)| *tp).collect();
-            links.board.set_writers(&link.name, writers(links, image, link, &remote, moved).await);
+            links.tracker.set_writers(&link.name, writers(links, image, link, &remote, moved).await);
         }
         result
     }
 
-    /// Opens the topics whose partitions and ends there are still these once the fence, if any, stands. The leaders are
+    /// Opens the topics whose remote partitions and ends are unchanged once the fence, if any, stands. The leaders are
     /// looked up again, because one that was replaced unawares shows ends that never move.
     async fn open(
         &self,
         links: &Arc<Links>,
         image: &Image,
         link: &Arc<Link>,
-        mut ready: Vec<(&Turning<'_>, Vec<Offset>)>,
+        mut ready: Vec<(&ChangingTopic<'_>, Vec<Offset>)>,
     ) -> Result<(), String> {
         let names: Vec<&str> = ready.iter().map(|&(topic, _)| &*topic.info.name).collect();
         let remote = links.remotes.get(link);
@@ -164,17 +165,18 @@ impl Turns {
         }
         let asked = keys(ready.iter().map(|(topic, _)| *topic));
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();
-        let now_ms = links.context.clock.wall_ms();
+        let wall_ms = links.context.clock.wall_ms();
         let mut changes = Vec::new();
         for (topic, opened_at) in ready {
-            let is_same = metadata.topics.get(&topic.info.name).is_some_and(|there| {
-                there.partitions.len() == opened_at.len()
-                    && there.id.zip(topic.linked.remote_id).is_none_or(|(id, known)| id == known)
+            let is_same = metadata.topics.get(&topic.info.name).is_some_and(|remote_topic| {
+                remote_topic.partitions.len() == opened_at.len()
+                    && remote_topic.id.zip(topic.linked.remote_id).is_none_or(|(id, known)| id == known)
             });
             let ends = listed.by_ref().take(opened_at.len()).filter_map(|end| Some(Offset(end.ok()?.offset)));
             if ends.collect::<Vec<_>>() == opened_at && is_same {
                 changes.push(
-                    topic.change(LinkedTopic { opened_at, ..topic.linked.in_state(LinkState::Open, now_ms) }),
+                    topic
+                        .change(LinkedTopic { opened_at, ..topic.linked.in_state(LinkState::Open, wall_ms) }),
                 );
             }
         }
@@ -183,14 +185,14 @@ impl Turns {
     }
 }
 
-impl Turning<'_> {
-    fn reported(&self) -> Vec<Option<Reported>> {
+impl ChangingTopic<'_> {
+    fn reported(&self) -> Vec<Option<PartitionReport>> {
         let reported = |partition: &v1::LinkPartitionInfo| {
-            partition.leader.map(|_| Reported {
+            partition.leader.map(|_| PartitionReport {
                 log_end: Offset(partition.log_end),
                 is_settled: partition.settled,
                 is_joined: partition.joined,
-                end_there: partition.end_there.map(Offset),
+                remote_end: partition.end_there.map(Offset),
             })
         };
         self.info.partitions.iter().map(reported).collect()
@@ -204,9 +206,9 @@ impl Turning<'_> {
 }
 
 /// The partitions of these topics as the other cluster names them.
-fn keys<'a>(topics: impl Iterator<Item = &'a Turning<'a>>) -> Vec<(&'a str, i32)> {
+fn keys<'a>(topics: impl Iterator<Item = &'a ChangingTopic<'a>>) -> Vec<(&'a str, i32)> {
     let of_topic =
-        |topic: &'a Turning| topic.info.partitions.iter().map(|one| (&*topic.info.name, one.partition));
+        |topic: &'a ChangingTopic| topic.info.partitions.iter().map(|one| (&*topic.info.name, one.partition));
     topics.flat_map(of_topic).collect()
 }
 
@@ -222,7 +224,7 @@ async fn propose(links: &Links, image: &Image, link: &Link, changes: Vec<LinkTop
     tracing::info!(link = %link.name, topics, "topics are {state} now");
 }
 
-/// Names the producers of the partitions that have grown there. Brokers before Kafka 2.8 do not tell.
+/// Names the producers of the partitions that have grown remotely. Brokers before Kafka 2.8 do not tell.
 async fn writers(
     links: &Links,
     image: &Image,

@@ -1,10 +1,11 @@
-//! The first pass over compacted topics.
+//! Holds back the removal of tombstones during the first pass over compacted topics.
 //!
-//! If the pass copies an old value, and compaction there removes the key's deletion before the pass reaches it, the key
-//! stays alive here. That needs a pass that is longer than `delete.retention.ms`. `--hold-deletes` raises that setting
-//! there until the copy has caught up. The partition's leader marks a copy that is too far behind (`pull::stale`).
+//! If the pass copies an old value, and remote compaction removes the key's deletion before the pass reaches it, the
+//! key stays alive locally. That needs a pass that is longer than `delete.retention.ms`. `--hold-deletes` raises that
+//! setting on the remote cluster until the copy has caught up. The partition's leader marks a copy that is too far
+//! behind (`pull::stale`).
 //!
-//! `--hold-deletes` leaves a copy alone that is already older than `delete.retention.ms` there.
+//! `--hold-deletes` leaves a copy alone that is already older than the remote `delete.retention.ms`.
 
 use super::describe::{self, DescribedTopics, TOPIC};
 use super::{Failure, Round};
@@ -20,14 +21,14 @@ use kafka_protocol::messages::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_core::link::catalog::settings::{DELETE_RETENTION_MS, SettingsThere};
+use strandline_core::link::catalog::settings::{DELETE_RETENTION_MS, RemoteSettings};
 use strandline_kafka::requests::text;
 use strandline_metadata::links::{Link, LinkNote};
 use strandline_metadata::{Command, Image, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
-/// The value of `delete.retention.ms` there during a pass: a year.
+/// The remote `delete.retention.ms` during a pass: a year.
 const HELD_MS: u64 = 365 * 86_400_000;
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
@@ -37,7 +38,7 @@ const DELETE: i8 = 1;
 pub type Passes = BTreeMap<TopicId, Pass>;
 
 pub enum Pass {
-    /// The copy has not reached `ends`, the ends there at the time `since`.
+    /// The copy has not reached `ends`, the remote ends at the time `since`.
     Running {
         since: Instant,
         ends: Vec<i64>,
@@ -45,7 +46,7 @@ pub enum Pass {
     Complete,
 }
 
-/// Returns the topics whose deletions are held there, each with its own value from before.
+/// Returns the topics whose deletions are held remotely, each with its own value from before.
 pub(super) fn held(image: &Image, link: &Link) -> BTreeMap<Arc<str>, Option<Arc<str>>> {
     let held = image.links.notes_of(&link.name).filter_map(|note| match note {
         LinkNote::HeldDeletes { topic, before } => Some((topic.clone(), before.clone())),
@@ -94,7 +95,7 @@ pub(super) async fn watch(
     outcome
 }
 
-/// Notes the ends there of the topics that have no pass yet.
+/// Notes the remote ends of the topics that have no pass yet.
 async fn begin_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) {
     let new: Vec<&Topic> = topics.iter().copied().filter(|topic| !passes.contains_key(&topic.id)).collect();
     let partitions = new.iter().flat_map(|topic| (0..topic.partitions).map(|index| (&*topic.name, index)));
@@ -108,7 +109,8 @@ async fn begin_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes)
     }
 }
 
-/// Asks the leaders here how far they are. A long pass is followed by another, because the copy is behind by its length.
+/// Asks the local leaders how far they are. A long pass is followed by another, because the copy is behind by its
+/// length.
 async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) {
     let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
     let partition = |topic: TopicId, index: usize| {
@@ -140,7 +142,7 @@ async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Pass
 async fn hold(
     round: &Round<'_>,
     topic: &Topic,
-    settings: &SettingsThere,
+    settings: &RemoteSettings,
     is_noted: bool,
 ) -> Result<(), Failure> {
     if !is_noted {
@@ -153,7 +155,7 @@ async fn hold(
     Ok(alter(&round.remote, &topic.name, settings, Some(&HELD_MS.to_string())).await?)
 }
 
-/// Gives all topics there their own `delete.retention.ms` back, as far as that succeeds.
+/// Gives all remote topics their own `delete.retention.ms` back, as far as that succeeds.
 pub(super) async fn release_all(links: &Links, link: &Link) {
     let held = held(&links.context.image(), link);
     for (name, before) in held {
@@ -186,11 +188,11 @@ async fn release(
     Ok(())
 }
 
-/// Sets or removes a topic's `delete.retention.ms` there.
+/// Sets or removes a remote topic's `delete.retention.ms`.
 async fn alter(
     remote: &Remote,
     topic: &str,
-    settings: &SettingsThere,
+    settings: &RemoteSettings,
     value: Option<&str>,
 ) -> Result<(), RemoteError> {
     let config = incremental::AlterableConfig::default()

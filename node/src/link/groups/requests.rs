@@ -1,6 +1,6 @@
 //! Requests about groups to the other cluster.
 
-use super::exchange::{Unequal, in_time};
+use super::exchange::{SyncError, in_time};
 use super::queues::SHARE;
 use crate::link::remote::{EARLIEST, LATEST, Metadata, Remote, RemoteError, Target};
 use futures::future::join_all;
@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::link::groups::{Ends, OffsetsThere, Position};
+use strandline_core::link::groups::{Position, RemoteGroupOffsets, TopicHighWatermarks};
 use strandline_kafka::requests::{text, topic_name};
 use strandline_metadata::machine::{MAX_GROUPS, check_group_id};
 use strandline_record::Offset;
@@ -26,15 +26,15 @@ const STABLE_OFFSETS: i16 = 7;
 /// The first version of OffsetFetch that takes many groups (KIP-709).
 const MANY_GROUPS: i16 = 8;
 
-/// The responses about some groups. One that is missing was not answered.
-pub type Answers<T> = BTreeMap<Arc<str>, Result<T, Unequal>>;
+/// The responses about some groups. A missing group got no response.
+pub type GroupResponses<T> = BTreeMap<Arc<str>, Result<T, SyncError>>;
 
 /// Lists the consumer groups that `is_wanted` selects. The error is that of a broker whose groups are
 /// missing.
 pub async fn list(
     remote: &Remote,
     is_wanted: impl Fn(&str) -> bool,
-) -> (BTreeSet<Arc<str>>, Result<(), Unequal>) {
+) -> (BTreeSet<Arc<str>>, Result<(), SyncError>) {
     let brokers = match in_time(remote.metadata(Some(&[]))).await {
         Ok(metadata) => metadata.brokers,
         Err(why) => return (BTreeSet::new(), Err(why)),
@@ -60,28 +60,32 @@ pub async fn list(
 }
 
 /// Whether one request can read the offsets of many groups.
-pub async fn takes_many_groups(remote: &Remote, target: Target<'_>) -> Result<bool, Unequal> {
+pub async fn takes_many_groups(remote: &Remote, target: Target<'_>) -> Result<bool, SyncError> {
     Ok(in_time(remote.version::<OffsetFetchRequest>(target, 2..=MANY_GROUPS)).await? == MANY_GROUPS)
 }
 
 /// Reads all offsets of groups. With `stable`, those that a transaction is about to change count as unreadable.
-pub async fn offsets(remote: &Remote, groups: &[Arc<str>], stable: bool) -> Answers<OffsetsThere> {
+pub async fn offsets(
+    remote: &Remote,
+    groups: &[Arc<str>],
+    stable: bool,
+) -> GroupResponses<RemoteGroupOffsets> {
     ask_coordinators(remote, groups, |broker, groups| offsets_at(remote, broker, groups, stable)).await
 }
 
 /// Counts the members of groups of either protocol.
-pub async fn members(remote: &Remote, groups: &[Arc<str>]) -> Answers<u32> {
+pub async fn members(remote: &Remote, groups: &[Arc<str>]) -> GroupResponses<u32> {
     ask_coordinators(remote, groups, |broker, groups| in_time(members_at(remote, broker, groups))).await
 }
 
 /// Calls `ask` once for each coordinator, with its groups.
-async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
+async fn ask_coordinators<T, F: Future<Output = Result<GroupResponses<T>, SyncError>>>(
     remote: &Remote,
     groups: &[Arc<str>],
     ask: impl Fn(i32, Vec<Arc<str>>) -> F,
-) -> Answers<T> {
+) -> GroupResponses<T> {
     let found: Vec<_> = groups.iter().map(|group| in_time(remote.resolve(Target::Group(group)))).collect();
-    let mut responses = Answers::new();
+    let mut responses = GroupResponses::new();
     let mut by_broker = BTreeMap::<i32, Vec<Arc<str>>>::new();
     for (group, broker) in groups.iter().zip(join_all(found).await) {
         match broker {
@@ -94,7 +98,7 @@ async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
     for (groups, mut result) in by_broker.into_values().zip(results) {
         for group in groups {
             match &mut result {
-                Ok(answered) => responses.extend(answered.remove_entry(&group)),
+                Ok(received) => responses.extend(received.remove_entry(&group)),
                 Err(why) => {
                     remote.forget(Target::Group(&group));
                     responses.insert(group, Err(why.clone()));
@@ -107,10 +111,10 @@ async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
 
 /// Converts the response about one group. The versions of OffsetFetch have different types with the same fields.
 macro_rules! offsets_in {
-    ($remote:expr, $group:expr, $answer:expr) => {
-        exists($remote, $group, $answer.error_code).map(|exists| {
-            let mut offsets = OffsetsThere::new();
-            for topic in $answer.topics.iter().filter(|_| exists) {
+    ($remote:expr, $group:expr, $response:expr) => {
+        exists($remote, $group, $response.error_code).map(|exists| {
+            let mut offsets = RemoteGroupOffsets::new();
+            for topic in $response.topics.iter().filter(|_| exists) {
                 for one in topic
                     .partitions
                     .iter()
@@ -131,7 +135,7 @@ async fn offsets_at(
     broker: i32,
     groups: Vec<Arc<str>>,
     stable: bool,
-) -> Result<Answers<OffsetsThere>, Unequal> {
+) -> Result<GroupResponses<RemoteGroupOffsets>, SyncError> {
     let target = Target::Broker(broker);
     if !takes_many_groups(remote, target).await? {
         let calls: Vec<_> = groups.iter().map(|group| in_time(offsets_of(remote, group, stable))).collect();
@@ -147,12 +151,12 @@ async fn offsets_at(
     let response = in_time(remote.call(target, MANY_GROUPS..=MANY_GROUPS, &request)).await?;
     let responses = response.groups.iter().map(|response| {
         let group = response.group_id.as_str();
-        (Arc::from(group), offsets_in!(remote, group, response).map_err(Unequal::Remote))
+        (Arc::from(group), offsets_in!(remote, group, response).map_err(SyncError::Remote))
     });
     Ok(responses.collect())
 }
 
-async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<OffsetsThere, RemoteError> {
+async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<RemoteGroupOffsets, RemoteError> {
     let request = |version| {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
         request.with_require_stable(stable && version >= STABLE_OFFSETS)
@@ -168,8 +172,8 @@ pub async fn named_offsets(
     group: &str,
     partitions: &[(&str, i32)],
     stable: bool,
-) -> Result<OffsetsThere, RemoteError> {
-    let mut offsets = OffsetsThere::new();
+) -> Result<RemoteGroupOffsets, RemoteError> {
+    let mut offsets = RemoteGroupOffsets::new();
     let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for &(name, number) in partitions {
         offsets.insert((name.to_owned(), number), None);
@@ -209,12 +213,12 @@ async fn members_at(
     remote: &Remote,
     broker: i32,
     groups: Vec<Arc<str>>,
-) -> Result<Answers<u32>, RemoteError> {
+) -> Result<GroupResponses<u32>, RemoteError> {
     let target = Target::Broker(broker);
     let ids = groups.iter().map(|group| GroupId(text(group))).collect();
     let count = |members: usize| u32::try_from(members).unwrap_or(u32::MAX);
     let classic = remote.call(target, 1..=5, &DescribeGroupsRequest::default().with_groups(ids)).await?;
-    let mut responses = Answers::new();
+    let mut responses = GroupResponses::new();
     let mut others = Vec::new();
     for one in classic.groups {
         let found = exists(remote, one.group_id.as_str(), one.error_code);
@@ -224,7 +228,7 @@ async fn members_at(
         }
         responses.insert(
             one.group_id.as_str().into(),
-            found.map(|_| count(one.members.len())).map_err(Unequal::Remote),
+            found.map(|_| count(one.members.len())).map_err(SyncError::Remote),
         );
     }
     if others.is_empty() {
@@ -242,20 +246,20 @@ async fn members_at(
     Ok(responses)
 }
 
-/// Returns metadata of a Strandline cluster that has every topic and leader from before the call. A node answers
+/// Returns metadata of a Strandline cluster that has every topic and leader from before the call. A node responds to
 /// OffsetFetch only after it has caught up, so the group's coordinator is asked for both.
-pub async fn newest_metadata(remote: &Remote, group: &Arc<str>) -> Result<Metadata, Unequal> {
+pub async fn newest_metadata(remote: &Remote, group: &Arc<str>) -> Result<Metadata, SyncError> {
     let broker = in_time(remote.resolve(Target::Group(group))).await?;
     offsets_at(remote, broker, vec![group.clone()], false)
         .await?
         .remove(group)
-        .ok_or(Unequal::NoAnswer)??;
+        .ok_or(SyncError::NoResponse)??;
     in_time(remote.metadata_from(broker, None)).await
 }
 
 /// Reads the high watermarks of all topics in `metadata`, in its leader epochs: a replaced leader has a lower one.
-pub async fn high_watermarks(remote: &Remote, metadata: &Metadata) -> Ends {
-    let mut ends = Ends::new();
+pub async fn high_watermarks(remote: &Remote, metadata: &Metadata) -> TopicHighWatermarks {
+    let mut ends = TopicHighWatermarks::new();
     let mut requests = BTreeMap::new();
     for (name, topic) in &metadata.topics {
         ends.insert(name.clone(), vec![None; topic.partitions.len()]);

@@ -3,8 +3,8 @@
 
 use super::nodes::{self, Kind};
 use super::{partitions_of, settings};
-use crate::link::board::{Counters, GroupProgress};
 use crate::link::catalog::some_of;
+use crate::link::tracker::{Counters, GroupProgress};
 use crate::link::{Links, losses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,11 +102,11 @@ fn merge(image: &Image, link: &Link, parts: Vec<(BrokerId, v1::LinkInfo)>) -> v1
             let report = report.filter(|report| report.leader_epoch == agreed.leader_epoch.0);
             let opened_at = linked.opened_at.get(tp.partition.0 as usize).map(|end| end.0);
             let partition = tp.partition.0;
-            let writers_there = writers.remove(&(topic.topic_id.clone(), partition)).unwrap_or_default();
+            let remote_writers = writers.remove(&(topic.topic_id.clone(), partition)).unwrap_or_default();
             topic.partitions.push(v1::LinkPartitionInfo {
                 partition,
                 opened_at,
-                writers_there,
+                writers_there: remote_writers,
                 ..report.unwrap_or_default()
             });
         }
@@ -150,7 +150,7 @@ pub async fn own(links: &Links, image: &Image, request: &v1::LinkStatusRequest) 
     let mut parts = Vec::new();
     for link in selected(image, &request.link) {
         let mut topics = Vec::new();
-        let mut writers = links.board.writers(&link.name);
+        let mut writers = links.tracker.writers(&link.name);
         for (id, linked) in image.links.topics_of(&link.name) {
             let led = partitions_of(image, id).filter_map(|tp| {
                 let report = report_partition(links, image, link, linked, tp)?;
@@ -161,21 +161,25 @@ pub async fn own(links: &Links, image: &Image, request: &v1::LinkStatusRequest) 
             });
             // The node that watches a cutover reports them in entries without a leader.
             let written = partitions_of(image, id).filter_map(|tp| {
-                let writers_there = writers.remove(&tp).filter(|_| linked.state == LinkState::Closing)?;
-                Some(v1::LinkPartitionInfo { partition: tp.partition.0, writers_there, ..Default::default() })
+                let remote_writers = writers.remove(&tp).filter(|_| linked.state == LinkState::Closing)?;
+                Some(v1::LinkPartitionInfo {
+                    partition: tp.partition.0,
+                    writers_there: remote_writers,
+                    ..Default::default()
+                })
             });
             let topic_id = id.0.as_bytes().to_vec().into();
             let partitions = led.chain(written).collect();
             topics.push(v1::LinkTopicInfo { topic_id, partitions, ..Default::default() });
         }
         topics.retain(|topic| !topic.partitions.is_empty());
-        let groups = links.board.groups(&link.name).into_iter();
+        let groups = links.tracker.groups(&link.name).into_iter();
         parts.push(v1::LinkInfo {
             cluster_id_there: link.cluster_id.to_string(),
             topics,
             groups: groups.map(|(name, group)| report_group(links, &name, group)).collect(),
-            problems: links.board.problems(&link.name),
-            counters: Some(report_counters(&links.board.counters(&link.name))),
+            problems: links.tracker.problems(&link.name),
+            counters: Some(report_counters(&links.tracker.counters(&link.name))),
             ..Default::default()
         });
     }
@@ -194,23 +198,27 @@ pub fn report_partition(
     let state = linked.state;
     let epoch = image.partition(tp).filter(|agreed| agreed.leader == Some(own))?.leader_epoch;
     let ends = links.broker.partition(tp)?.copy_ends().ok().filter(|ends| ends.leader_epoch == epoch)?;
-    let progress = links.board.progress(tp, epoch, state);
-    let here = ends.high_watermark;
-    let there = progress.end_there;
+    let progress = links.tracker.progress(tp, epoch, state);
+    let local_end = ends.high_watermark;
+    let remote_end = progress.remote_end;
     let distance = |from: Offset, to: Offset| to.0.saturating_sub(from.0).max(0) as u64;
     let now_ms = links.context.now_ms() as i64;
     let mut behind_ms = progress.complete_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
     let (safe_offset, records_behind) = if state.pulls() {
         // A cut below its offset has removed records of any age, which the other side has.
-        let owed = image.links.rewind(tp).map(|rewind| rewind.offset).filter(|offset| here < *offset);
+        let owed = image.links.rewind(tp).map(|rewind| rewind.offset).filter(|offset| local_end < *offset);
         behind_ms = behind_ms.filter(|_| owed.is_none());
-        (Some(here), there.max(owed).map(|there| distance(here, there)))
+        (Some(local_end), remote_end.max(owed).map(|remote_end| distance(local_end, remote_end)))
     } else if link.kind == LinkKind::Strandline || image.links.pushes(tp.topic) {
-        let opening = opening(image, linked, tp).filter(|(end, _)| there.is_none_or(|there| there >= *end));
-        let there = there.or(opening.map(|(end, _)| end));
+        let opening = opening(image, linked, tp)
+            .filter(|(end, _)| remote_end.is_none_or(|remote_end| remote_end >= *end));
+        let remote_end = remote_end.or(opening.map(|(end, _)| end));
         behind_ms =
             behind_ms.or(opening.map(|(_, at_ms)| links.context.clock.wall_ms().saturating_sub(at_ms)));
-        (there.map(|there| there.min(here)), there.map(|there| distance(there, here)))
+        (
+            remote_end.map(|remote_end| remote_end.min(local_end)),
+            remote_end.map(|remote_end| distance(remote_end, local_end)),
+        )
     } else {
         (None, None)
     };
@@ -220,10 +228,10 @@ pub fn report_partition(
         leader_epoch: epoch.0,
         log_start: ends.log_start.0,
         log_end: ends.log_end.0,
-        high_watermark: here.0,
-        settled: ends.link_state == Some(state) && ends.is_settled && here == ends.log_end,
+        high_watermark: local_end.0,
+        settled: ends.link_state == Some(state) && ends.is_settled && local_end == ends.log_end,
         joined: progress.joined,
-        end_there: there.map(|end| end.0),
+        end_there: remote_end.map(|end| end.0),
         safe_offset: safe_offset.map(|end| end.0),
         records_behind,
         behind_ms: behind_ms.map(|behind_ms| behind_ms.max(0) as u64),
@@ -236,8 +244,8 @@ pub fn report_partition(
     })
 }
 
-/// The log end and the wall clock at which an open partition began to take writes here. The other side had every record
-/// then, which bounds the lag until this leader has reached it.
+/// The log end and the wall clock at which an open partition began to take writes locally. The other side had every
+/// record then, which bounds the lag until this leader has reached it.
 fn opening(image: &Image, linked: &LinkedTopic, tp: TopicPartition) -> Option<(Offset, i64)> {
     match linked.opened_at.get(tp.partition.0 as usize) {
         Some(end) if linked.state == LinkState::Open && *end >= Offset::ZERO => {
@@ -251,8 +259,8 @@ fn report_group(links: &Links, name: &str, group: GroupProgress) -> v1::LinkGrou
     v1::LinkGroupInfo {
         name: name.to_owned(),
         runs_here: false,
-        members_here: group.members_here,
-        members_there: group.members_there,
+        members_here: group.local_members,
+        members_there: group.remote_members,
         synced_ms_ago: group.synced_at_ms.map(|at_ms| links.context.now_ms().saturating_sub(at_ms)),
         problem: group.problem.unwrap_or_default(),
     }

@@ -58,12 +58,12 @@ impl Shares {
     /// If another node has a backlog, returns the wait for the time since it moved, and that for the members.
     fn wait_beside_backlog(&self, request: &Receive) -> Option<(Duration, Duration)> {
         let image = self.common.context.image();
-        let now_ms = self.common.context.clock.wall_ms();
+        let wall_ms = self.common.context.clock.wall_ms();
         let members = &image.share_group(&request.group)?.members;
         let topics = &members.get(request.member.as_ref()?)?.topics;
         // A leader keeps one record of a backlog open, and each acknowledgement saves it.
         let waits =
-            |it: &OpenState| it.lock.is_none() && it.dead.is_none() && it.not_before_ms <= Some(now_ms);
+            |it: &OpenState| it.lock.is_none() && it.dead.is_none() && it.not_before_ms <= Some(wall_ms);
         let backlogs = image.progress.of_group(&request.group).filter(|(tp, progress)| {
             progress.open().rev().take(RANGES_SEARCHED).any(|(_, state)| waits(state))
                 && !self.leads(&image, *tp)
@@ -111,10 +111,10 @@ impl Shares {
 /// The first other partition of the queue's group in which a member holds a suspect.
 pub(super) fn other_suspect(queue: &Queue, member: &str) -> Option<TopicPartition> {
     let image = queue.common.context.image();
-    let now_ms = queue.common.now().wall_ms;
+    let wall_ms = queue.common.now().wall_ms;
     let rules = queue.inspect(|core| core.rules());
     // A partition without a leader keeps its locks beyond their time.
-    let is_suspect = |lock: &SavedLock| rules.is_suspect(lock.delivery) && lock.until_ms > now_ms;
+    let is_suspect = |lock: &SavedLock| rules.is_suspect(lock.delivery) && lock.until_ms > wall_ms;
     let mut others = image.progress.of_group(&queue.group).filter(|(tp, _)| *tp != queue.partition.tp());
     others.find(|(_, progress)| progress.locks_of(member).any(is_suspect)).map(|(tp, _)| tp)
 }
