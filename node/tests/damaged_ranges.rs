@@ -310,16 +310,16 @@ fn uploads_wait_at_a_lost_range_until_it_is_given_up() {
 
 #[test]
 fn a_link_waits_at_a_lost_range_until_it_is_given_up() {
-    on_two_clusters_with(1, 1, uncached, async |here, there| {
-        prepare(there).await;
-        damage(there.node(), &[12]);
-        here.start_link(there.as_source()).await;
-        await_finding(there, "records-lost", "offsets 12 to 12").await;
+    on_two_clusters_with(1, 1, uncached, async |local, remote| {
+        prepare(remote).await;
+        damage(remote.node(), &[12]);
+        local.start_link(remote.as_source()).await;
+        await_finding(remote, "records-lost", "offsets 12 to 12").await;
         sleep(A_WHILE).await;
-        assert_eq!(here.records("t", 0).await, all_but(12, &[]));
-        assert_eq!(accept_loss(there, false).await, [12]);
-        here.await_offset("t", 0, LOG_END, 20).await;
-        assert_eq!(here.records("t", 0).await, all_but(20, &[12]));
+        assert_eq!(local.records("t", 0).await, all_but(12, &[]));
+        assert_eq!(accept_loss(remote, false).await, [12]);
+        local.await_offset("t", 0, LOG_END, 20).await;
+        assert_eq!(local.records("t", 0).await, all_but(20, &[12]));
     });
 }
 

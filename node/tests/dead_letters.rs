@@ -73,7 +73,7 @@ impl User {
     }
 
     /// Receives `count` records of a topic, and gives them all this outcome.
-    async fn answer(&self, topic: &str, count: usize, outcome: Outcome) {
+    async fn settle(&self, topic: &str, count: usize, outcome: Outcome) {
         let mut outcomes = Vec::new();
         while outcomes.len() < count {
             let options = ReceiveOptions::default().max_records(count - outcomes.len());
@@ -86,7 +86,7 @@ impl User {
     }
 
     async fn reject(&self, count: usize) {
-        self.answer(JOBS, count, Outcome::Reject("no such address".into())).await;
+        self.settle(JOBS, count, Outcome::Reject("no such address".into())).await;
     }
 
     /// Waits until the leader of each partition reports a status that meets the condition.
@@ -181,7 +181,7 @@ fn the_last_delivery_ends_in_a_letter_and_a_reset_allows_another_one() {
         user.set(GROUP, COPY, "false").await.unwrap();
         user.send([job("secret").header("trace", "t")]).await;
         for _ in 0..5 {
-            user.answer(JOBS, 1, Outcome::Release).await;
+            user.settle(JOBS, 1, Outcome::Release).await;
         }
         let letter = &user.letters(0).await[0];
         assert_eq!((header(letter, "delivery.count"), &letter.key, &letter.value), (Some("5"), &None, &None));
@@ -190,7 +190,7 @@ fn the_last_delivery_ends_in_a_letter_and_a_reset_allows_another_one() {
         user.client.admin().reset_queue(GROUP, [(TopicPartition::new(JOBS, 0), 0)].into()).await.unwrap();
         user.reject(1).await;
         assert_eq!(user.letters(0).await.len(), 2);
-        user.answer(LETTERS, 2, Outcome::Reject("again".into())).await;
+        user.settle(LETTERS, 2, Outcome::Reject("again".into())).await;
         assert_eq!(user.letters(0).await.len(), 2, "a dead letter gets no letter");
     });
 }
@@ -306,17 +306,17 @@ fn a_failover_repeats_a_letter_with_its_id_so_that_dedup_can_drop_it() {
 
 #[test]
 fn letters_for_a_topic_that_is_a_copy_wait_for_the_cutover() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic(LETTERS, 1, &[ENABLED]).await;
-        there.write(LETTERS, 0, &["old"]).await;
-        here.start_link(there.as_source()).await;
-        here.await_records(LETTERS, 0, &[(0, "old")]).await;
-        let user = User::of(&here.nodes, 1).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic(LETTERS, 1, &[ENABLED]).await;
+        remote.write(LETTERS, 0, &["old"]).await;
+        local.start_link(remote.as_source()).await;
+        local.await_records(LETTERS, 0, &[(0, "old")]).await;
+        let user = User::of(&local.nodes, 1).await;
         user.send([job("new")]).await;
         user.reject(1).await;
         user.await_problem("is a read-only copy").await;
         let cutover = v1::CutoverRequest { quiet_ms: Some(0), ..Default::default() };
-        assert_eq!(here.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
+        assert_eq!(local.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
         assert_eq!(values(&user.letters(0).await), ["old", "new"]);
     });
 }
@@ -346,8 +346,8 @@ fn the_doctor_names_the_offset_that_blocks_a_queue() {
     on_nodes(steady_cluster(1, 9), 1, async |user, _| {
         user.set(GROUP, "share.ordering", "key").await.unwrap();
         user.send(vec![job("a"); 10_010]).await;
-        user.answer(JOBS, 1, Outcome::Accept).await;
-        user.answer(JOBS, 1, Outcome::ReleaseAfter(Duration::from_secs(600))).await;
+        user.settle(JOBS, 1, Outcome::Accept).await;
+        user.settle(JOBS, 1, Outcome::ReleaseAfter(Duration::from_secs(600))).await;
         user.await_status(|status| status.blocking_offset == Some(1)).await;
         let what = user.finding("queue-blocked").await.unwrap();
         assert!(what.contains("offset 1 of jobs-0"), "{what}");

@@ -1,4 +1,4 @@
-//! Logins and rights on the Kafka listener.
+//! Logins and permissions on the Kafka listener.
 
 use crate::common::wire::{Wire, batch};
 use crate::secured::{ADMIN, add_rules, admin, begin, log_in, on_a_secured_node, set_password, try_send};

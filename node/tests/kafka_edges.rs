@@ -16,7 +16,7 @@ use strandline_testbed::wall_clock_ms;
 use tokio::time::Instant;
 
 #[test]
-fn list_offsets_answers_a_request_whose_optional_numbers_are_zero() {
+fn list_offsets_serves_a_request_whose_optional_numbers_are_zero() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
@@ -29,7 +29,7 @@ fn list_offsets_answers_a_request_whose_optional_numbers_are_zero() {
 }
 
 #[test]
-fn an_often_repeated_name_is_answered_once_with_all_that_its_entries_ask_for() {
+fn an_often_repeated_name_gets_one_result_with_all_that_its_entries_ask_for() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 2, &[]).await;

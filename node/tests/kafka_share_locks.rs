@@ -120,9 +120,9 @@ fn a_busy_member_keeps_its_broker_and_its_session_through_a_restart_and_is_sent_
         sleep(15 * SECOND).await;
         let request = ShareGroupHeartbeatRequest::default().with_group_id(group());
         let request = request.with_member_id(text("a")).with_member_epoch(1);
-        for is_answered in [true, false, true] {
+        for responds in [true, false, true] {
             let mut wire = Wire::introduced(&nodes[coordinator(&mut sessions[1].wire).await]).await;
-            assert_eq!(wire.try_ask(1, &request).await.is_some(), is_answered);
+            assert_eq!(wire.try_ask(1, &request).await.is_some(), responds);
         }
         sessions[0].wire = Wire::introduced(&nodes[0]).await;
         assert_eq!(sessions[0].take(1).await, []);

@@ -1,4 +1,4 @@
-//! Answers that Kafka's administration tools show, compare or compute with.
+//! Responses that Kafka's administration tools show, compare or compute with.
 
 use crate::common::wire::Wire;
 use crate::common::{self, cluster, on_one_node};

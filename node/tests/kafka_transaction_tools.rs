@@ -1,4 +1,4 @@
-//! The requests of `kafka-transactions`, and the rights that transactions need.
+//! The requests of `kafka-transactions`, and the permissions that transactions need.
 
 use crate::common::on_one_node;
 use crate::common::transactional::{Transactional, committed_values, init_request};
@@ -99,7 +99,7 @@ fn an_operator_finds_a_transaction_and_aborts_it_in_all_its_partitions() {
 }
 
 #[test]
-fn a_transaction_needs_rights_on_its_id_its_topics_and_its_group() {
+fn a_transaction_needs_permissions_on_its_id_its_topics_and_its_group() {
     on_a_secured_node(
         |_| {},
         async |node| {
@@ -124,7 +124,7 @@ fn a_transaction_needs_rights_on_its_id_its_topics_and_its_group() {
             assert_eq!(ann.wire.ask(4, &init_request("other")).await.error_code, denied);
             assert_eq!(describe(&mut ann.wire, "other").await.error_code, denied);
             assert_eq!(list(&mut ann.wire, &ListTransactionsRequest::default()).await, ["ann-1 Empty"]);
-            // A right on one id does not reach the transaction of another, whichever the request names.
+            // A permission on one id does not reach the transaction of another, whichever the request names.
             let foreign = other.produce_request(0, "foreign");
             assert_eq!(produced(&ann.wire.ask(12, &foreign).await).unwrap().error_code, denied);
             let foreign = foreign.with_transactional_id(Some(ann.name.clone()));

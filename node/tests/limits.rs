@@ -51,7 +51,7 @@ fn clients_beyond_max_connections_are_refused_but_other_nodes_do_not_count() {
 }
 
 #[test]
-fn a_stopping_node_answers_members_that_wait_to_join() {
+fn a_stopping_node_responds_to_members_that_wait_to_join() {
     let mut nodes = cluster(1, 12);
     // The first member waits for others far longer than this test takes.
     nodes[0].config.group_initial_rebalance_delay = std::time::Duration::from_secs(300);

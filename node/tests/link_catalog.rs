@@ -42,20 +42,20 @@ pub async fn delete(side: &Side, topic: &str) {
     assert_eq!(wire(side).await.ask(5, &request).await.responses[0].error_code, 0);
 }
 
-async fn check(here: &Side, settings: v1::LinkSettings) -> v1::LinkCheck {
+async fn check(local: &Side, settings: v1::LinkSettings) -> v1::LinkCheck {
     let request = v1::CheckLinkRequest { settings: Some(settings) };
-    here.links().await.check_link(request).await.unwrap().into_inner().check.expect("a result")
+    local.links().await.check_link(request).await.unwrap().into_inner().check.expect("a result")
 }
 
 #[test]
 fn the_check_counts_records_and_names_a_topic_that_exists_on_both_sides() {
-    on_two_clusters(1, 1, async |here, there| {
-        for (side, topic) in [(&*there, "orders"), (there, "taken"), (here, "taken")] {
+    on_two_clusters(1, 1, async |local, remote| {
+        for (side, topic) in [(&*remote, "orders"), (remote, "taken"), (local, "taken")] {
             side.create_topic(topic, 2, &[]).await;
         }
-        there.write("orders", 0, &["a"]).await;
-        there.write("orders", 1, &["b", "c"]).await;
-        let result = check(here, there.as_source()).await;
+        remote.write("orders", 0, &["a"]).await;
+        remote.write("orders", 1, &["b", "c"]).await;
+        let result = check(local, remote.as_source()).await;
         let topics: Vec<_> =
             result.topics.iter().map(|topic| (&*topic.name, topic.partitions, topic.records)).collect();
         assert_eq!(topics, [("orders", 2, 3)], "{result:?}");
@@ -63,57 +63,57 @@ fn the_check_counts_records_and_names_a_topic_that_exists_on_both_sides() {
         assert_eq!(obstacles, ["name-exists"], "{result:?}");
         assert!(result.bytes > 0 && result.nodes[0].needed_bytes == result.bytes, "{result:?}");
 
-        here.start_link(there.as_source()).await;
+        local.start_link(remote.as_source()).await;
         let status =
-            here.await_status(|status| status.problems.iter().any(|it| it.contains("(taken)"))).await;
+            local.await_status(|status| status.problems.iter().any(|it| it.contains("(taken)"))).await;
         assert!(topic_in(&status, "taken").is_none());
     });
 }
 
 #[test]
 fn copies_follow_new_partitions_settings_and_deletions() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("orders", 1, &[("retention.ms", "-1")]).await;
-        there.create_topic("gone", 1, &[]).await;
-        here.start_link(v1::LinkSettings { follow_deletes: true, ..there.as_source() }).await;
-        await_setting(here, "orders", "retention.ms", "-1").await;
-        here.await_status(|status| topic_in(status, "gone").is_some()).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("orders", 1, &[("retention.ms", "-1")]).await;
+        remote.create_topic("gone", 1, &[]).await;
+        local.start_link(v1::LinkSettings { follow_deletes: true, ..remote.as_source() }).await;
+        await_setting(local, "orders", "retention.ms", "-1").await;
+        local.await_status(|status| topic_in(status, "gone").is_some()).await;
 
-        delete(there, "gone").await;
-        set(there, "orders", "segment.ms", "3600000").await;
+        delete(remote, "gone").await;
+        set(remote, "orders", "segment.ms", "3600000").await;
         let more =
             create_partitions_request::CreatePartitionsTopic::default().with_name(topic_name("orders"));
         let more =
             CreatePartitionsRequest::default().with_topics(vec![more.with_count(2).with_assignments(None)]);
-        assert_eq!(wire(there).await.ask(3, &more).await.results[0].error_code, 0);
-        there.write("orders", 1, &["a"]).await;
-        here.await_records("orders", 1, &[(0, "a")]).await;
-        await_setting(here, "orders", "segment.ms", "3600000").await;
-        here.await_status(|status| topic_in(status, "gone").is_none()).await;
+        assert_eq!(wire(remote).await.ask(3, &more).await.results[0].error_code, 0);
+        remote.write("orders", 1, &["a"]).await;
+        local.await_records("orders", 1, &[(0, "a")]).await;
+        await_setting(local, "orders", "segment.ms", "3600000").await;
+        local.await_status(|status| topic_in(status, "gone").is_none()).await;
     });
 }
 
 #[test]
-fn deletions_are_held_there_until_the_first_pass_is_over() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("users", 1, &[(DELETE_RETENTION, "5000")]).await;
+fn remote_deletions_are_held_until_the_first_pass_is_over() {
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("users", 1, &[(DELETE_RETENTION, "5000")]).await;
         let value = "x".repeat(500_000);
         for _ in 0..20 {
-            there.write("users", 0, &[&value]).await;
+            remote.write("users", 0, &[&value]).await;
         }
         // The records have no keys, which a compacted topic would refuse.
-        set(there, "users", "cleanup.policy", "compact").await;
-        let slow = v1::LinkSettings { hold_deletes: true, bytes_per_second: 1000, ..there.as_source() };
-        here.start_link(slow).await;
-        await_setting(there, "users", DELETE_RETENTION, "31536000000").await;
-        await_setting(here, "users", DELETE_RETENTION, "5000").await;
-        here.start_link(v1::LinkSettings { hold_deletes: true, ..there.as_source() }).await;
-        await_setting(there, "users", DELETE_RETENTION, "5000").await;
+        set(remote, "users", "cleanup.policy", "compact").await;
+        let slow = v1::LinkSettings { hold_deletes: true, bytes_per_second: 1000, ..remote.as_source() };
+        local.start_link(slow).await;
+        await_setting(remote, "users", DELETE_RETENTION, "31536000000").await;
+        await_setting(local, "users", DELETE_RETENTION, "5000").await;
+        local.start_link(v1::LinkSettings { hold_deletes: true, ..remote.as_source() }).await;
+        await_setting(remote, "users", DELETE_RETENTION, "5000").await;
     });
 }
 
 #[test]
-fn the_keys_of_users_are_given_only_on_request_and_with_the_right_to_alter() {
+fn the_keys_of_users_are_given_only_on_request_and_with_permission_to_alter() {
     const KEYS_TAG: i32 = 21_332;
     const DESCRIBE: i8 = 8;
     on_a_secured_node(
@@ -138,11 +138,11 @@ fn the_keys_of_users_are_given_only_on_request_and_with_the_right_to_alter() {
 
 #[test]
 fn a_copy_gets_the_dedup_key_and_goes_on_copying() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("orders", 1, &[("dedup.key", "header:id")]).await;
-        here.start_link(there.as_source()).await;
-        await_setting(here, "orders", "dedup.key", "header:id").await;
-        there.write("orders", 0, &["a", "a"]).await;
-        here.await_records("orders", 0, &[(0, "a"), (1, "a")]).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("orders", 1, &[("dedup.key", "header:id")]).await;
+        local.start_link(remote.as_source()).await;
+        await_setting(local, "orders", "dedup.key", "header:id").await;
+        remote.write("orders", 0, &["a", "a"]).await;
+        local.await_records("orders", 0, &[(0, "a"), (1, "a")]).await;
     });
 }

@@ -109,36 +109,36 @@ async fn until<T: PartialEq<E> + Debug, E>(expected: E, read: impl AsyncFn() -> 
     .await;
 }
 
-/// Creates the topic there, with six jobs in its first partition.
-async fn jobs(here: &Side, there: &Side) -> (Sdk, Sdk) {
-    there.create_topic("t", 2, &[("retention.ms", "-1"), ("delivery.delay.max.ms", "3600000")]).await;
-    there.write("t", 0, &["job"; 6]).await;
-    (Sdk::at(here), Sdk::at(there))
+/// Creates the remote topic, with six jobs in its first partition.
+async fn jobs(local: &Side, remote: &Side) -> (Sdk, Sdk) {
+    remote.create_topic("t", 2, &[("retention.ms", "-1"), ("delivery.delay.max.ms", "3600000")]).await;
+    remote.write("t", 0, &["job"; 6]).await;
+    (Sdk::at(local), Sdk::at(remote))
 }
 
-async fn await_copy(here: &Side) {
-    here.await_partitions("t", |it| it.joined && (it.partition > 0 || it.high_watermark >= 6)).await;
+async fn await_copy(local: &Side) {
+    local.await_partitions("t", |it| it.joined && (it.partition > 0 || it.high_watermark >= 6)).await;
 }
 
-async fn migrate(here: &Side, there: &Side) {
-    here.start_link(there.as_source()).await;
-    await_copy(here).await;
+async fn migrate(local: &Side, remote: &Side) {
+    local.start_link(remote.as_source()).await;
+    await_copy(local).await;
 }
 
-async fn cut_over(here: &Side) {
+async fn cut_over(local: &Side) {
     let mut options = Cutover::default();
     options.quiet = Some(Duration::ZERO);
-    Sdk::at(here).links.cutover(LINK, &options).await.unwrap();
-    here.await_state("t", LinkTopicState::Open).await;
+    Sdk::at(local).links.cutover(LINK, &options).await.unwrap();
+    local.await_state("t", LinkTopicState::Open).await;
 }
 
-async fn mirror(here: &Side, there: &Side) {
-    for (side, other, is_primary) in [(there, here, true), (here, there, false)] {
+async fn mirror(local: &Side, remote: &Side) {
+    for (side, other, is_primary) in [(remote, local, true), (local, remote, false)] {
         let settings = v1::LinkSettings { kind: v1::LinkKind::Strandline.into(), ..other.as_source() };
         let request = v1::StartLinkRequest { settings: Some(settings), is_primary, ..Default::default() };
         assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
     }
-    await_copy(here).await;
+    await_copy(local).await;
 }
 
 /// Joins with epoch 0, or leaves with -1. Returns the error code.
@@ -157,19 +157,19 @@ fn later() -> Outcome {
 
 #[test]
 fn settings_and_start_offsets_follow_from_kafka_and_back() {
-    on_two_clusters(3, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(3, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.set(&[(LIMIT, "7")]).await;
         new.set(&[(ORDERING, "key")]).await;
         assert_eq!(old.work(&[Outcome::Accept, later(), Outcome::Accept]).await, [0, 1, 2]);
-        migrate(here, there).await;
+        migrate(local, remote).await;
         until(Some(1), async || new.start().await).await;
         assert_eq!([new.setting(LIMIT).await, new.setting(ORDERING).await], ["7", "key"]);
         old.set(&[(LIMIT, "8")]).await;
-        cut_over(here).await;
+        cut_over(local).await;
         assert_eq!(new.setting(LIMIT).await, "8");
 
-        here.write("t", 0, &["job"; 2]).await;
+        local.write("t", 0, &["job"; 2]).await;
         assert_eq!(
             new.accept(6).await,
             [1, 2, 3, 4, 5, 6],
@@ -180,12 +180,12 @@ fn settings_and_start_offsets_follow_from_kafka_and_back() {
         until("9", async || old.setting(LIMIT).await).await;
         assert_eq!(old.setting(ORDERING).await, "");
 
-        here.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
-        here.await_state("dlq.t", LinkTopicState::Open).await;
-        await_setting(there, "dlq.t", DEAD_LETTERS_ENABLE, "true").await;
+        local.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
+        local.await_state("dlq.t", LinkTopicState::Open).await;
+        await_setting(remote, "dlq.t", DEAD_LETTERS_ENABLE, "true").await;
 
         new.links.back(LINK, &[]).await.unwrap();
-        here.await_state("t", LinkTopicState::Copying).await;
+        local.await_state("t", LinkTopicState::Copying).await;
         until("", async || new.lacks().await).await;
         assert_eq!(old.accept(9).await, [7]);
         until(Some(8), async || new.start().await).await;
@@ -199,16 +199,16 @@ fn settings_and_start_offsets_follow_from_kafka_and_back() {
 #[test]
 fn the_first_worker_on_a_copy_fetches_its_progress_and_skips_nothing() {
     for is_member in [false, true] {
-        on_two_clusters(1, 1, async |here, there| {
-            let (new, old) = jobs(here, there).await;
-            migrate(here, there).await;
+        on_two_clusters(1, 1, async |local, remote| {
+            let (new, old) = jobs(local, remote).await;
+            migrate(local, remote).await;
             new.links.pause(LINK).await.unwrap();
             sleep(ROUNDS).await;
             assert_eq!(old.accept(2).await, [0, 1]);
             old.set(&[LATEST]).await;
             assert!(new.lacks().await.contains("share group 'g'"));
             if is_member {
-                assert_eq!([heartbeat(here, 0).await, heartbeat(here, -1).await], [0, 0]);
+                assert_eq!([heartbeat(local, 0).await, heartbeat(local, -1).await], [0, 0]);
             }
             assert_eq!(new.accept(2).await, [2, 3]);
             assert!(new.lacks().await.contains("starts at offset 4 in t-0 only on this cluster"));
@@ -221,10 +221,10 @@ fn the_first_worker_on_a_copy_fetches_its_progress_and_skips_nothing() {
 
 #[test]
 fn a_start_offset_that_arrives_after_the_workers_keeps_their_locks_and_results() {
-    on_two_clusters(1, 3, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 3, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         assert_eq!(old.accept(1).await, [0]);
-        migrate(here, there).await;
+        migrate(local, remote).await;
         until(Some(1), async || new.start().await).await;
         new.links.pause(LINK).await.unwrap();
         sleep(ROUNDS).await;
@@ -249,11 +249,11 @@ fn a_start_offset_that_arrives_after_the_workers_keeps_their_locks_and_results()
 
 #[test]
 fn after_a_cutover_a_reset_lasts_and_never_makes_kafka_skip_records() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.accept(3).await;
-        migrate(here, there).await;
-        cut_over(here).await;
+        migrate(local, remote).await;
+        cut_over(local).await;
         for offset in [1, 5] {
             new.reset(offset).await;
             sleep(ROUNDS).await;
@@ -267,17 +267,17 @@ fn after_a_cutover_a_reset_lasts_and_never_makes_kafka_skip_records() {
 
 #[test]
 fn members_in_kafka_keep_start_offsets_out_and_the_link_from_finishing() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.accept(1).await;
-        migrate(here, there).await;
-        cut_over(here).await;
-        assert_eq!(heartbeat(there, 0).await, 0);
+        migrate(local, remote).await;
+        cut_over(local).await;
+        assert_eq!(heartbeat(remote, 0).await, 0);
         let refusal = new.links.finish(LINK, false).await.unwrap_err().to_string();
         assert!(refusal.contains("share group 'g' still has members"), "{refusal}");
         new.accept(2).await;
-        here.await_status(|status| format!("{status:?}").contains("stop it on one of them")).await;
-        assert_eq!(heartbeat(there, -1).await, 0);
+        local.await_status(|status| format!("{status:?}").contains("stop it on one of them")).await;
+        assert_eq!(heartbeat(remote, -1).await, 0);
         until(Some(3), async || old.start().await).await;
         new.links.finish(LINK, false).await.unwrap();
     });
@@ -288,19 +288,19 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
     let with_rules = |node: &mut Node| {
         (node.config.authorizer_enable, node.config.allow_everyone_if_no_acl_found) = (true, true);
     };
-    on_two_clusters_with(1, 1, with_rules, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters_with(1, 1, with_rules, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.accept(1).await;
         let findings = async || {
-            let request = v1::CheckLinkRequest { settings: Some(there.as_source()) };
-            here.links().await.check_link(request).await.unwrap().into_inner().check.unwrap().findings
+            let request = v1::CheckLinkRequest { settings: Some(remote.as_source()) };
+            local.links().await.check_link(request).await.unwrap().into_inner().check.unwrap().findings
         };
         let found = findings().await;
         assert!(found.iter().all(|one| !one.blocks), "{found:?}");
         assert!(
             found.iter().any(|one| one.message.contains("Kafka ignores delays, order per key and backoff"))
         );
-        let mut wire = wire(there).await;
+        let mut wire = wire(remote).await;
         let denial = rule("*", GROUP, LITERAL, "g", ALL, DENY);
         add_rules(&mut wire, vec![denial]).await;
         assert!(
@@ -309,7 +309,7 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
                 .iter()
                 .any(|one| one.blocks && one.message.contains("DescribeConfigs on group g"))
         );
-        migrate(here, there).await;
+        migrate(local, remote).await;
         assert!(new.lacks().await.contains("share group 'g' cannot be compared"));
         let refusal = new.links.cutover(LINK, &Cutover::default()).await.unwrap_err().to_string();
         assert!(refusal.contains("jobs could be skipped: share group 'g' cannot be compared"), "{refusal}");
@@ -318,17 +318,17 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
 
 #[test]
 fn a_queue_continues_after_a_switch_with_its_counts_backoff_and_delays() {
-    on_two_clusters(3, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(3, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         let due_ms = wall_clock_ms() + 60_000;
         for (time, outcome) in [(due_ms / 1000, Err(InvalidTimestamp)), (due_ms, Ok(6))] {
             let mut delayed = BatchBuilder::default();
             let header = RecordHeader::new(DELIVER_AT, Some(time.to_string().into()));
             delayed.append(wall_clock_ms(), None, None, &[header]);
-            assert_eq!(there.try_produce("t", 0, &delayed.build()).await, outcome);
+            assert_eq!(remote.try_produce("t", 0, &delayed.build()).await, outcome);
         }
-        there.write("t", 0, &["job"; 2]).await;
-        mirror(here, there).await;
+        remote.write("t", 0, &["job"; 2]).await;
+        mirror(local, remote).await;
         assert_eq!(old.work(&[later()]).await, [0]);
         assert_eq!(old.accept(6).await, [1, 2, 3, 4, 5, 7]);
         old.set(&[(LIMIT, "7")]).await;
@@ -353,13 +353,14 @@ fn a_queue_continues_after_a_switch_with_its_counts_backoff_and_delays() {
 
 #[test]
 fn a_mirror_gets_progress_only_after_the_records_that_were_written_before() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
-        mirror(here, there).await;
-        let mut holder = Transactional::new(there.node(), "holder", TransactionFlow::Implicit).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        mirror(local, remote).await;
+        let mut holder = Transactional::new(remote.node(), "holder", TransactionFlow::Implicit).await;
         holder.write(1, "result").await;
         assert_eq!(old.accept(4).await, [0, 1, 2, 3]);
-        here.await_status(|status| format!("{status:?}").contains("until the copy of t-1 has the records"))
+        local
+            .await_status(|status| format!("{status:?}").contains("until the copy of t-1 has the records"))
             .await;
         assert_eq!(new.start().await, Some(0));
         assert!(new.lacks().await.contains("share group 'g' has other progress in t-0"));
@@ -371,43 +372,43 @@ fn a_mirror_gets_progress_only_after_the_records_that_were_written_before() {
 
 #[test]
 fn a_rejoining_primary_loses_the_progress_of_its_lost_records() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
-        mirror(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        mirror(local, remote).await;
         new.links.promote(LINK, &[]).await.unwrap();
-        there.write("t", 0, &["lost"; 2]).await;
+        remote.write("t", 0, &["lost"; 2]).await;
         assert_eq!(old.accept(9).await.len(), 8);
-        here.write("t", 0, &["new"; 3]).await;
+        local.write("t", 0, &["new"; 3]).await;
         old.links.rejoin(&new.links, LINK, &[]).await.unwrap();
-        until(here.records("t", 0).await, async || there.records("t", 0).await).await;
+        until(local.records("t", 0).await, async || remote.records("t", 0).await).await;
         assert_eq!(old.accept(9).await, [6, 7, 8]);
     });
 }
 
 #[test]
 fn a_copy_can_be_consumed_and_its_letters_wait_until_their_topic_opens() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
+        let (new, old) = jobs(local, remote).await;
         old.set(&[("errors.deadletterqueue.topic.name", "dlq.t")]).await;
         old.accept(1).await;
-        mirror(here, there).await;
+        mirror(local, remote).await;
         until(Some(1), async || new.start().await).await;
         assert_eq!(new.work(&[Outcome::Reject("bad".into()), Outcome::Accept]).await, [1, 2]);
         sleep(ROUNDS).await;
-        assert_eq!((new.start().await, here.records("dlq.t", 0).await.len()), (Some(1), 0));
+        assert_eq!((new.start().await, local.records("dlq.t", 0).await.len()), (Some(1), 0));
         new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
         until(Some(3), async || new.start().await).await;
-        assert_eq!(here.records("dlq.t", 0).await.len(), 1);
+        assert_eq!(local.records("dlq.t", 0).await.len(), 1);
     });
 }
 
 #[test]
 fn a_busy_queue_does_not_hold_up_a_switch() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
-        there.write("t", 0, &["job"; 2000]).await;
-        mirror(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        remote.write("t", 0, &["job"; 2000]).await;
+        mirror(local, remote).await;
         let mut accepted = 0;
         let options = Switch::default();
         let working = async {
@@ -432,9 +433,9 @@ fn a_busy_queue_does_not_hold_up_a_switch() {
 
 #[test]
 fn a_mirror_reads_large_progress_in_pages() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
-        there.write("t", 0, &vec![""; 12_000]).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        remote.write("t", 0, &vec![""; 12_000]).await;
         let mut position = SharePosition::at(Offset(0));
         position.cursor.next = Offset(12_000);
         position.open = (0..6000).map(|n| (Offset(2 * n)..Offset(2 * n + 1), OpenState::default())).collect();
@@ -442,7 +443,7 @@ fn a_mirror_reads_large_progress_in_pages() {
         for group in ["e", "f", "g"] {
             old.admin.import_queue(group, progress.clone()).await.unwrap();
         }
-        mirror(here, there).await;
+        mirror(local, remote).await;
         for group in ["e", "f", "g"] {
             until(true, async || new.admin.export_queue(group).await.is_ok_and(|found| found == progress))
                 .await;
@@ -452,10 +453,10 @@ fn a_mirror_reads_large_progress_in_pages() {
 
 #[test]
 fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_then() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.accept(2).await;
-        mirror(here, there).await;
+        mirror(local, remote).await;
         until(Some(2), async || new.start().await).await;
         assert_eq!(new.accept(2).await, [2, 3]);
         assert_eq!((new.lacks().await, new.start().await), (String::new(), Some(4)));
@@ -464,12 +465,12 @@ fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_th
 
         // This reset leaves the primary's position as it is.
         assert_eq!(new.accept(3).await, [0, 1, 2]);
-        assert_eq!(heartbeat(here, 0).await, 0);
+        assert_eq!(heartbeat(local, 0).await, 0);
         old.reset(0).await;
         assert!(new.lacks().await.contains("was reset or created in t-0 on only one cluster"));
         new.links.pause(LINK).await.unwrap();
         sleep(ROUNDS).await;
-        assert_eq!(heartbeat(here, -1).await, 0);
+        assert_eq!(heartbeat(local, -1).await, 0);
         assert!(new.lacks().await.contains("has other progress in t-0"));
         new.links.resume(LINK).await.unwrap();
         new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
@@ -479,24 +480,25 @@ fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_th
 
 #[test]
 fn a_cutover_neither_begins_nor_ends_while_a_group_could_skip_jobs() {
-    on_two_clusters(1, 1, async |here, there| {
-        let (new, old) = jobs(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
         old.accept(1).await;
-        migrate(here, there).await;
+        migrate(local, remote).await;
         until(Some(1), async || new.start().await).await;
         new.reset(4).await;
         let refusal = new.links.cutover(LINK, &Cutover::default()).await.unwrap_err().to_string();
         assert!(refusal.contains("share group 'g' began at offset 4 in t-0"), "{refusal}");
-        here.await_state("t", LinkTopicState::Copying).await;
+        local.await_state("t", LinkTopicState::Copying).await;
 
         new.reset(1).await;
         new.links.cutover(LINK, &Cutover::default()).await.unwrap();
         new.reset(4).await;
-        here.await_status(|status| format!("{status:?}").contains("cannot open: jobs could be skipped"))
+        local
+            .await_status(|status| format!("{status:?}").contains("cannot open: jobs could be skipped"))
             .await;
-        here.await_state("t", LinkTopicState::Closing).await;
+        local.await_state("t", LinkTopicState::Closing).await;
         new.reset(1).await;
-        here.await_state("t", LinkTopicState::Open).await;
+        local.await_state("t", LinkTopicState::Open).await;
         assert_eq!(new.accept(9).await, [1, 2, 3, 4, 5]);
     });
 }

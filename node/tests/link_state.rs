@@ -19,17 +19,17 @@ use tokio::time::sleep;
 /// More than the interval between two thorough rounds of the catalog.
 const ROUND: Duration = Duration::from_secs(13);
 
-/// Makes `here` a mirror of `there`, with the topics `a` and `b`.
-async fn mirror(here: &Side, there: &Side) {
+/// Makes `local` a mirror of `remote`, with the topics `a` and `b`.
+async fn mirror(local: &Side, remote: &Side) {
     for topic in ["a", "b"] {
-        there.create_topic(topic, 1, &[]).await;
+        remote.create_topic(topic, 1, &[]).await;
     }
-    for (side, other, is_primary) in [(there, here, true), (here, there, false)] {
+    for (side, other, is_primary) in [(remote, local, true), (local, remote, false)] {
         let settings = v1::LinkSettings { kind: v1::LinkKind::Strandline.into(), ..other.as_source() };
         let request = v1::StartLinkRequest { settings: Some(settings), is_primary, ..Default::default() };
         assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
     }
-    here.await_partitions("b", |partition| partition.joined).await;
+    local.await_partitions("b", |partition| partition.joined).await;
     sleep(Duration::from_secs(3)).await;
 }
 
@@ -55,10 +55,10 @@ async fn switch(to: &Side, from: &Side, topic: &str) {
     }
 }
 
-async fn cut_over(here: &Side, topic: &str) {
+async fn cut_over(local: &Side, topic: &str) {
     let request = v1::CutoverRequest { quiet_ms: Some(0), ..Default::default() };
-    assert_eq!(here.links().await.cutover(request).await.unwrap().into_inner().error, None);
-    here.await_state(topic, Open).await;
+    assert_eq!(local.links().await.cutover(request).await.unwrap().into_inner().error, None);
+    local.await_state(topic, Open).await;
 }
 
 async fn users(side: &Side) -> Vec<String> {
@@ -84,20 +84,20 @@ async fn register(side: &Side, name: &str) -> Option<u32> {
 
 #[test]
 fn a_switch_in_two_parts_keeps_the_changes_made_just_before_each() {
-    on_two_clusters(3, 1, async |here, there| {
+    on_two_clusters(3, 1, async |local, remote| {
         for name in ["ann", "bob", "eve"] {
-            set_password(&mut wire(there).await, name, "secret").await;
+            set_password(&mut wire(remote).await, name, "secret").await;
         }
-        mirror(here, there).await;
-        set(there, "a", "retention.ms", "-1").await;
-        switch(here, there, "a").await;
-        remove_user(there, "eve").await;
+        mirror(local, remote).await;
+        set(remote, "a", "retention.ms", "-1").await;
+        switch(local, remote, "a").await;
+        remove_user(remote, "eve").await;
         sleep(ROUND).await;
-        assert_eq!(users(here).await, ["ann", "bob"]);
-        remove_user(there, "bob").await;
-        switch(here, there, "b").await;
+        assert_eq!(users(local).await, ["ann", "bob"]);
+        remove_user(remote, "bob").await;
+        switch(local, remote, "b").await;
         sleep(ROUND).await;
-        for side in [&*here, &*there] {
+        for side in [&*local, &*remote] {
             assert_eq!(users(side).await, ["ann"]);
             await_setting(side, "a", "retention.ms", "-1").await;
         }
@@ -107,95 +107,95 @@ fn a_switch_in_two_parts_keeps_the_changes_made_just_before_each() {
 #[test]
 fn a_switch_keeps_the_newest_changes_at_metadata_version_7_too() {
     let old = |node: &mut Node| node.metadata_version_max = MetadataVersion::V7;
-    on_two_clusters_with(1, 1, old, async |here, there| {
-        set_password(&mut wire(there).await, "eve", "secret").await;
-        mirror(here, there).await;
-        assert_eq!(users(here).await, ["eve"]);
-        remove_user(there, "eve").await;
-        switch(here, there, "a").await;
-        switch(here, there, "b").await;
-        set_password(&mut wire(here).await, "ann", "secret").await;
+    on_two_clusters_with(1, 1, old, async |local, remote| {
+        set_password(&mut wire(remote).await, "eve", "secret").await;
+        mirror(local, remote).await;
+        assert_eq!(users(local).await, ["eve"]);
+        remove_user(remote, "eve").await;
+        switch(local, remote, "a").await;
+        switch(local, remote, "b").await;
+        set_password(&mut wire(local).await, "ann", "secret").await;
         sleep(ROUND).await;
-        assert_eq!([users(here).await, users(there).await], [["ann"]; 2]);
+        assert_eq!([users(local).await, users(remote).await], [["ann"]; 2]);
     });
 }
 
 #[test]
 fn a_former_primary_with_a_topic_left_open_gives_out_no_schema_id() {
-    on_two_clusters(1, 1, async |here, there| {
-        mirror(here, there).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        mirror(local, remote).await;
         sleep(ROUND).await;
-        step(here, "a", Open, true).await;
-        delete(here, "b").await;
-        assert_eq!(register(here, "int").await, Some(10_001), "the last copy is gone");
-        step(there, "a", Returning, false).await;
-        step(there, "a", Copying, false).await;
-        assert_eq!(register(there, "long").await, None);
+        step(local, "a", Open, true).await;
+        delete(local, "b").await;
+        assert_eq!(register(local, "int").await, Some(10_001), "the last copy is gone");
+        step(remote, "a", Returning, false).await;
+        step(remote, "a", Copying, false).await;
+        assert_eq!(register(remote, "long").await, None);
     });
 }
 
 #[test]
 fn a_promoted_mirror_has_the_schemas_of_its_records_and_gives_no_id_twice() {
-    on_two_clusters(1, 1, async |here, there| {
-        mirror(here, there).await;
-        assert_eq!((register(here, "int").await, register(there, "long").await), (None, Some(1)));
-        step(there, "b", Returning, false).await;
-        assert_eq!(register(there, "bytes").await, None, "a switch would lose it");
-        there.write("a", 0, &["42"]).await;
-        here.await_records("a", 0, &[(0, "42")]).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        mirror(local, remote).await;
+        assert_eq!((register(local, "int").await, register(remote, "long").await), (None, Some(1)));
+        step(remote, "b", Returning, false).await;
+        assert_eq!(register(remote, "bytes").await, None, "a switch would lose it");
+        remote.write("a", 0, &["42"]).await;
+        local.await_records("a", 0, &[(0, "42")]).await;
         for topic in ["a", "b"] {
-            step(here, topic, Open, true).await;
+            step(local, topic, Open, true).await;
         }
-        assert_eq!((register(here, "int").await, register(here, "long").await), (Some(10_002), Some(1)));
+        assert_eq!((register(local, "int").await, register(local, "long").await), (Some(10_002), Some(1)));
     });
 }
 
 #[test]
 fn a_former_primary_follows_the_removals_after_a_promotion() {
-    on_two_clusters(1, 1, async |here, there| {
-        set_password(&mut wire(there).await, "eve", "secret").await;
-        for (side, password) in [(&*here, "one"), (&*there, "another")] {
+    on_two_clusters(1, 1, async |local, remote| {
+        set_password(&mut wire(remote).await, "eve", "secret").await;
+        for (side, password) in [(&*local, "one"), (&*remote, "another")] {
             set_password(&mut wire(side).await, "own", password).await;
         }
-        mirror(here, there).await;
+        mirror(local, remote).await;
         for topic in ["a", "b"] {
-            step(here, topic, Open, true).await;
+            step(local, topic, Open, true).await;
         }
-        remove_user(here, "eve").await;
-        remove_user(here, "own").await;
-        delete(here, "b").await;
+        remove_user(local, "eve").await;
+        remove_user(local, "own").await;
+        delete(local, "b").await;
         sleep(ROUND).await;
-        assert_eq!(users(there).await, ["eve", "own"], "the promotion may still be undone");
-        step(there, "a", Copying, false).await;
-        there.await_state("b", Copying).await;
-        assert_eq!(users(there).await, ["own"]);
-        assert!(topic_in(&here.await_status(|_| true).await, "b").is_none());
+        assert_eq!(users(remote).await, ["eve", "own"], "the promotion may still be undone");
+        step(remote, "a", Copying, false).await;
+        remote.await_state("b", Copying).await;
+        assert_eq!(users(remote).await, ["own"]);
+        assert!(topic_in(&local.await_status(|_| true).await, "b").is_none());
     });
 }
 
 #[test]
 fn an_open_topic_stays_deleted_until_it_is_asked_for() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("a", 1, &[]).await;
-        here.start_link(there.as_source()).await;
-        cut_over(here, "a").await;
-        delete(here, "a").await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("a", 1, &[]).await;
+        local.start_link(remote.as_source()).await;
+        cut_over(local, "a").await;
+        delete(local, "a").await;
         sleep(ROUND).await;
-        assert_eq!(here.await_status(|_| true).await.topics, []);
+        assert_eq!(local.await_status(|_| true).await.topics, []);
         let request = v1::CopyAgainRequest { link: LINK.to_owned(), topics: vec!["a".to_owned()] };
-        assert_eq!(here.links().await.copy_again(request).await.unwrap().into_inner().error, None);
-        here.await_state("a", Copying).await;
+        assert_eq!(local.links().await.copy_again(request).await.unwrap().into_inner().error, None);
+        local.await_state("a", Copying).await;
     });
 }
 
 #[test]
 fn a_start_time_drops_no_record_of_a_compacted_topic() {
-    on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("table", 1, &[]).await;
-        there.write("table", 0, &["old"]).await;
-        set(there, "table", "cleanup.policy", "compact").await;
-        here.start_link(v1::LinkSettings { since_ms: Some(1 << 50), ..there.as_source() }).await;
-        here.await_records("table", 0, &[(0, "old")]).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        remote.create_topic("table", 1, &[]).await;
+        remote.write("table", 0, &["old"]).await;
+        set(remote, "table", "cleanup.policy", "compact").await;
+        local.start_link(v1::LinkSettings { since_ms: Some(1 << 50), ..remote.as_source() }).await;
+        local.await_records("table", 0, &[(0, "old")]).await;
     });
 }
 
@@ -205,16 +205,16 @@ fn a_rule_from_just_before_the_cutover_outlasts_a_second_wave() {
         node.config.authorizer_enable = true;
         node.config.super_users.0.extend(["User:ANONYMOUS".into()]);
     };
-    on_two_clusters_with(1, 1, with_rules, async |here, there| {
+    on_two_clusters_with(1, 1, with_rules, async |local, remote| {
         let start = async |topic: &str| {
-            there.create_topic(topic, 1, &[]).await;
+            remote.create_topic(topic, 1, &[]).await;
             let topics = Some(v1::LinkFilter { include: vec![topic.to_owned()], exclude: Vec::new() });
-            here.start_link(v1::LinkSettings { topics, ..there.as_source() }).await;
+            local.start_link(v1::LinkSettings { topics, ..remote.as_source() }).await;
             sleep(ROUND).await;
         };
         start("a").await;
-        add_rules(&mut wire(there).await, vec![rule("eve", TOPIC, LITERAL, "a", READ, DENY)]).await;
-        cut_over(here, "a").await;
+        add_rules(&mut wire(remote).await, vec![rule("eve", TOPIC, LITERAL, "a", READ, DENY)]).await;
+        cut_over(local, "a").await;
         let all = DescribeAclsRequest::default()
             .with_resource_type_filter(ANY)
             .with_resource_name_filter(None)
@@ -222,14 +222,14 @@ fn a_rule_from_just_before_the_cutover_outlasts_a_second_wave() {
             .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
-        assert_eq!(wire(here).await.ask(3, &all).await.resources.len(), 1);
+        assert_eq!(wire(local).await.ask(3, &all).await.resources.len(), 1);
         start("b").await;
-        assert_eq!(wire(here).await.ask(3, &all).await.resources.len(), 1);
+        assert_eq!(wire(local).await.ask(3, &all).await.resources.len(), 1);
     });
 }
 
 #[test]
-fn a_question_of_another_cluster_needs_the_right_to_alter() {
+fn a_request_of_another_cluster_needs_permission_to_alter() {
     const DESCRIBE_CONFIGS: i8 = 10;
     on_a_secured_node(
         |_| {},
@@ -262,24 +262,24 @@ fn a_question_of_another_cluster_needs_the_right_to_alter() {
 #[test]
 fn a_closed_primary_refuses_the_changes_that_the_switch_would_undo() {
     use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-    on_two_clusters(1, 1, async |here, there| {
-        set_password(&mut wire(there).await, "eve", "secret").await;
-        mirror(here, there).await;
-        step(here, "a", Closing, false).await;
-        step(there, "a", Returning, false).await;
-        step(here, "a", Open, false).await;
+    on_two_clusters(1, 1, async |local, remote| {
+        set_password(&mut wire(remote).await, "eve", "secret").await;
+        mirror(local, remote).await;
+        step(local, "a", Closing, false).await;
+        step(remote, "a", Returning, false).await;
+        step(local, "a", Open, false).await;
 
         let deletion = ScramCredentialDeletion::default().with_name(text("eve")).with_mechanism(1);
         let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
-        assert_eq!(wire(there).await.ask(0, &request).await.results[0].error_code, PolicyViolation.code());
+        assert_eq!(wire(remote).await.ask(0, &request).await.results[0].error_code, PolicyViolation.code());
         let config = AlterableConfig::default().with_name(text("retention.ms")).with_value(Some(text("-1")));
         let topic = AlterConfigsResource::default().with_resource_type(2).with_resource_name(text("a"));
         let request =
             IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![config])]);
-        assert_eq!(wire(there).await.ask(1, &request).await.responses[0].error_code, PolicyViolation.code());
-        set(there, "b", "retention.ms", "-1").await;
+        assert_eq!(wire(remote).await.ask(1, &request).await.responses[0].error_code, PolicyViolation.code());
+        set(remote, "b", "retention.ms", "-1").await;
 
-        step(there, "a", Copying, false).await;
-        remove_user(there, "eve").await;
+        step(remote, "a", Copying, false).await;
+        remove_user(remote, "eve").await;
     });
 }

@@ -154,11 +154,11 @@ fn batches_that_waited_for_the_cutover_keep_their_order() {
 }
 
 #[test]
-fn a_group_moves_here_with_its_newest_offset_and_returns_with_its_last() {
+fn a_group_migrates_with_its_newest_offset_and_returns_with_its_last() {
     on_both_sides(async |sides, _| {
-        for (there, here) in [(3, 3), (99, 5), (1, 1)] {
-            commit(&mut sides.old, there).await;
-            until("the offset is copied", async || committed(&mut sides.new).await == Some(here)).await;
+        for (remote, local) in [(3, 3), (99, 5), (1, 1)] {
+            commit(&mut sides.old, remote).await;
+            until("the offset is copied", async || committed(&mut sides.new).await == Some(local)).await;
         }
         commit(&mut sides.old, 2).await;
         assert_eq!(beat(&mut sides.new, 0).await, 0);

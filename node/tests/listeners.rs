@@ -180,7 +180,7 @@ fn named_listeners_of_other_nodes_appear_with_metadata_version_9() {
 }
 
 #[test]
-fn each_listener_has_its_own_logins_and_anonymous_clients_have_no_rights() {
+fn each_listener_has_its_own_logins_and_anonymous_clients_have_no_permissions() {
     let change = |config: &mut NodeConfig| {
         let host = config.listen_grpc.host.clone();
         set(config, "client.authentication", "none");

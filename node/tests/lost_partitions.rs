@@ -272,24 +272,24 @@ fn a_node_that_returns_with_its_data_sets_the_records_aside() {
 
 #[test]
 fn a_lost_copy_is_copied_again_and_a_copy_follows_the_loss_of_its_source() {
-    on_two_clusters(3, 3, async |here, there| {
-        create_on(there, &[3], FOR_EVER).await;
-        there.write("t", 0, &["a", "b"]).await;
-        commit(there, "g", 2).await;
-        here.start_link(there.as_source()).await;
-        here.await_records("t", 0, &[(0, "a"), (1, "b")]).await;
-        move_to(here, &[3]).await;
-        let admin = here.sdk().admin();
+    on_two_clusters(3, 3, async |local, remote| {
+        create_on(remote, &[3], FOR_EVER).await;
+        remote.write("t", 0, &["a", "b"]).await;
+        commit(remote, "g", 2).await;
+        local.start_link(remote.as_source()).await;
+        local.await_records("t", 0, &[(0, "a"), (1, "b")]).await;
+        move_to(local, &[3]).await;
+        let admin = local.sdk().admin();
         eventually(async || admin.group_offsets("g").await.ok().filter(|it| !it.is_empty()).ok_or(())).await;
-        lose(here, &[3]).await;
-        accept(here).await;
-        assert_eq!(committed(here, "g").await, 2);
-        here.await_records("t", 0, &[(0, "a"), (1, "b")]).await;
+        lose(local, &[3]).await;
+        accept(local).await;
+        assert_eq!(committed(local, "g").await, 2);
+        local.await_records("t", 0, &[(0, "a"), (1, "b")]).await;
 
-        lose(there, &[3]).await;
-        accept(there).await;
-        there.write("t", 0, &["c", "d", "e"]).await;
-        here.await_records("t", 0, &[(0, "c"), (1, "d"), (2, "e")]).await;
-        assert_eq!(here.await_status(|_| true).await.counters.unwrap_or_default().cut_records, 2);
+        lose(remote, &[3]).await;
+        accept(remote).await;
+        remote.write("t", 0, &["c", "d", "e"]).await;
+        local.await_records("t", 0, &[(0, "c"), (1, "d"), (2, "e")]).await;
+        assert_eq!(local.await_status(|_| true).await.counters.unwrap_or_default().cut_records, 2);
     });
 }

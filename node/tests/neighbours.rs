@@ -18,13 +18,13 @@ const SMALL: usize = 100;
 const LARGE: usize = 100_000;
 
 /// Three nodes with 1 MiB of room in each journal.
-struct Shared {
+struct SharedCluster {
     nodes: Vec<Node>,
 }
 
-impl Shared {
+impl SharedCluster {
     /// Starts the nodes, and creates topics with one partition on these replicas.
-    fn start(topics: &[(&str, &[i32])]) -> Shared {
+    fn start(topics: &[(&str, &[i32])]) -> SharedCluster {
         let mut nodes = cluster(3, 115);
         for node in &mut nodes {
             node.config.message_max_bytes = MIB as _;
@@ -41,7 +41,7 @@ impl Shared {
             assert_eq!(response.topics[0].error_code, 0);
         }
         run_for(SECOND);
-        Shared { nodes }
+        SharedCluster { nodes }
     }
 
     fn node(&self, id: usize) -> &Node {
@@ -108,7 +108,7 @@ fn is_neighbour(owner: &BottleneckOwner) -> bool {
 #[test]
 fn a_topic_that_waits_for_a_frozen_follower_delays_no_other() {
     for bytes in [LARGE, 50_000] {
-        let shared = Shared::start(&[("backfill", &[1, 2]), ("orders", &[1])]);
+        let shared = SharedCluster::start(&[("backfill", &[1, 2]), ("orders", &[1])]);
         shared.node(2).hang(60 * SECOND);
         shared.flood(1, &write("backfill", -1, bytes), 50);
         run_for(6 * SECOND);
@@ -121,7 +121,7 @@ fn a_topic_that_waits_for_a_frozen_follower_delays_no_other() {
 
 #[test]
 fn the_frozen_follower_is_named_and_not_the_one_that_keeps_up() {
-    let shared = Shared::start(&[("backfill", &[1, 2, 3])]);
+    let shared = SharedCluster::start(&[("backfill", &[1, 2, 3])]);
     shared.node(2).hang(60 * SECOND);
     shared.flood(1, &write("backfill", -1, SMALL), 5);
     run_for(45 * SECOND);
@@ -129,8 +129,8 @@ fn the_frozen_follower_is_named_and_not_the_one_that_keeps_up() {
 }
 
 #[test]
-fn a_client_with_many_unanswered_batches_is_refused_and_others_are_not() {
-    let shared = Shared::start(&[("backfill", &[1, 2]), ("orders", &[1])]);
+fn a_client_with_many_pending_batches_is_refused_and_others_are_not() {
+    let shared = SharedCluster::start(&[("backfill", &[1, 2]), ("orders", &[1])]);
     shared.node(2).hang(60 * SECOND);
     let mut request = write("backfill", -1, 1);
     let partitions = &mut request.topic_data[0].partition_data;
@@ -145,7 +145,7 @@ fn a_client_with_many_unanswered_batches_is_refused_and_others_are_not() {
 #[test]
 fn writes_of_every_size_proceed_beside_a_client_that_outruns_the_disk() {
     for flood_bytes in [7_000, 200_000] {
-        let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
+        let shared = SharedCluster::start(&[("logs", &[1]), ("orders", &[1])]);
         shared.outrun_disk(1, flood_bytes);
         for bytes in [SMALL, LARGE, 900_000] {
             shared.assert_write_within(1, "orders", bytes, 10 * SECOND);
@@ -157,7 +157,7 @@ fn writes_of_every_size_proceed_beside_a_client_that_outruns_the_disk() {
 
 #[test]
 fn a_follower_replicates_while_a_client_outruns_its_disk() {
-    let shared = Shared::start(&[("logs", &[2]), ("orders", &[1, 2])]);
+    let shared = SharedCluster::start(&[("logs", &[2]), ("orders", &[1, 2])]);
     shared.outrun_disk(2, 7_000);
     for bytes in [SMALL, LARGE, SMALL] {
         shared.assert_write_within(1, "orders", bytes, 10 * SECOND);
@@ -166,7 +166,7 @@ fn a_follower_replicates_while_a_client_outruns_its_disk() {
 
 #[test]
 fn a_request_that_loses_its_client_while_it_waits_for_room_is_not_appended() {
-    let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
+    let shared = SharedCluster::start(&[("logs", &[1]), ("orders", &[1])]);
     shared.outrun_disk(1, 200_000);
     block_on(async { Wire::introduced(shared.node(1)).await.send(9, &write("orders", -1, 900_000)).await });
     run_for(SECOND / 100);
@@ -177,7 +177,7 @@ fn a_request_that_loses_its_client_while_it_waits_for_room_is_not_appended() {
 
 #[test]
 fn the_timeout_of_a_request_begins_when_it_has_room() {
-    let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
+    let shared = SharedCluster::start(&[("logs", &[1]), ("orders", &[1])]);
     shared.outrun_disk(1, 200_000);
     let timeout = 3 * SECOND;
     let (code, took) =
@@ -187,7 +187,7 @@ fn the_timeout_of_a_request_begins_when_it_has_room() {
 
 #[test]
 fn a_request_without_acknowledgement_outlasts_its_timeout_and_its_client() {
-    let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
+    let shared = SharedCluster::start(&[("logs", &[1]), ("orders", &[1])]);
     shared.outrun_disk(1, 200_000);
     let request = write("orders", 0, 900_000).with_timeout_ms(10);
     block_on(async { Wire::introduced(shared.node(1)).await.send(9, &request).await });

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 const PARTITIONS: i32 = 4;
 
 /// (partition, offset) → value of each acknowledged record.
-type Acknowledged = Arc<Mutex<BTreeMap<(i32, i64), String>>>;
+type AcknowledgedRecords = Arc<Mutex<BTreeMap<(i32, i64), String>>>;
 
 fn batch(value: &str) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
@@ -33,7 +33,7 @@ async fn write(
     topic: TopicInfo,
     node: u64,
     round: u32,
-    acknowledged: Acknowledged,
+    acknowledged: AcknowledgedRecords,
 ) {
     let led: Vec<i32> =
         topic.partitions.iter().filter(|p| p.leader == Some(node)).map(|p| p.partition).collect();
@@ -138,7 +138,7 @@ async fn read(nodes: &[Node], topic: &TopicInfo, partition: i32) -> BTreeMap<i64
     }
 }
 
-async fn check(nodes: &[Node], acknowledged: &Acknowledged) {
+async fn check(nodes: &[Node], acknowledged: &AcknowledgedRecords) {
     let mut first = client(&nodes[0], 3).await;
     let topic = topic(&mut first).await;
     let mut seen: BTreeMap<String, (i32, i64)> = BTreeMap::new();
@@ -159,7 +159,7 @@ async fn check(nodes: &[Node], acknowledged: &Acknowledged) {
 /// Ends all nodes at once while records arrive, and checks the acknowledged ones, several times.
 fn outages(rounds: u32, flush: &str, end: fn(&mut Node)) {
     let mut nodes = cluster(3, 20_261_121);
-    let acknowledged: Acknowledged = Arc::default();
+    let acknowledged: AcknowledgedRecords = Arc::default();
     for node in &mut nodes {
         node.start();
     }

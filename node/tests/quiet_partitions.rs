@@ -30,7 +30,7 @@ const LEADER: i16 = 1;
 type Fetches = Arc<Mutex<Vec<(u64, ReplicaFetchPartition)>>>;
 
 /// Three nodes with one partition, which node 1 leads.
-struct Trio {
+struct ThreeNodes {
     views: Vec<Arc<OnceLock<Inspect>>>,
     nodes: Vec<Node>,
     wire: Wire,
@@ -64,9 +64,9 @@ async fn relay(near: DuplexStream, to: String, fetches: Fetches) -> io::Result<(
     }
 }
 
-impl Trio {
+impl ThreeNodes {
     /// Returns when the partition has one record, and rests on all nodes.
-    fn start(configs: &[(&str, &str)]) -> Trio {
+    fn start(configs: &[(&str, &str)]) -> ThreeNodes {
         let mut nodes = cluster(3, 31);
         let fetches = Fetches::default();
         let hidden = HostPort::new("127.2.0.1".to_owned(), 7071);
@@ -99,10 +99,10 @@ impl Trio {
             );
             wire
         });
-        let trio = Trio { views, nodes, wire, fetches };
-        trio.expect_rest();
-        trio.fetches.lock().clear();
-        trio
+        let three_nodes = ThreeNodes { views, nodes, wire, fetches };
+        three_nodes.expect_rest();
+        three_nodes.fetches.lock().clear();
+        three_nodes
     }
 
     fn view(&self, id: usize) -> &Inspect {
@@ -136,11 +136,11 @@ impl Trio {
 }
 
 fn expect_high_watermark_everywhere(flush: &str) {
-    let mut trio = Trio::start(&[("flush", flush)]);
-    assert_eq!(trio.write(ALL, SECOND), 0);
-    trio.expect_rest();
-    assert_eq!([1, 2, 3].map(|id| trio.offsets(id).high_watermark), [Offset(2); 3]);
-    let flushed = trio.fetches.lock().iter().filter(|(_, fetch)| fetch.flushed_end == 2).count();
+    let mut three_nodes = ThreeNodes::start(&[("flush", flush)]);
+    assert_eq!(three_nodes.write(ALL, SECOND), 0);
+    three_nodes.expect_rest();
+    assert_eq!([1, 2, 3].map(|id| three_nodes.offsets(id).high_watermark), [Offset(2); 3]);
+    let flushed = three_nodes.fetches.lock().iter().filter(|(_, fetch)| fetch.flushed_end == 2).count();
     assert_eq!(flushed, 2, "compaction waits for the flushed ends of both followers");
 }
 
@@ -156,11 +156,11 @@ fn followers_of_a_log_without_flush_notifications_acknowledge_before_it_rests() 
 
 #[test]
 fn a_high_watermark_that_moves_after_a_long_rest_is_saved() {
-    let mut trio = Trio::start(&[]);
+    let mut three_nodes = ThreeNodes::start(&[]);
     run_for(20 * SECOND);
-    assert_eq!(trio.write(ALL, SECOND), 0);
+    assert_eq!(three_nodes.write(ALL, SECOND), 0);
     run_for(7 * SECOND);
-    for node in &trio.nodes {
+    for node in &three_nodes.nodes {
         let file = node.disk.read_durable(Path::new("/data/high-watermarks")).unwrap();
         assert_eq!(file[40..48], 2i64.to_le_bytes(), "the offset of the first entry");
     }
@@ -168,63 +168,63 @@ fn a_high_watermark_that_moves_after_a_long_rest_is_saved() {
 
 #[test]
 fn a_follower_that_hangs_leaves_the_isr_in_time_although_no_request_waits() {
-    let mut trio = Trio::start(&[]);
-    trio.nodes[2].hang(2 * LAG_MAX);
-    assert_eq!(trio.write(LEADER, SECOND), 0);
-    let took = trio.time_until_in_sync(2);
+    let mut three_nodes = ThreeNodes::start(&[]);
+    three_nodes.nodes[2].hang(2 * LAG_MAX);
+    assert_eq!(three_nodes.write(LEADER, SECOND), 0);
+    let took = three_nodes.time_until_in_sync(2);
     assert!(LAG_MAX - SECOND < took && took < LAG_MAX + SECOND, "{took:?}");
-    trio.time_until_in_sync(3);
-    trio.expect_rest();
+    three_nodes.time_until_in_sync(3);
+    three_nodes.expect_rest();
 }
 
 #[test]
 fn a_request_ends_at_its_deadline_although_all_members_are_caught_up() {
-    let mut trio = Trio::start(&[("min.insync.replicas", "3")]);
-    trio.nodes[2].hang(3 * LAG_MAX);
+    let mut three_nodes = ThreeNodes::start(&[("min.insync.replicas", "3")]);
+    three_nodes.nodes[2].hang(3 * LAG_MAX);
     let began = elapsed();
     let timeout = LAG_MAX + 3 * SECOND;
-    assert_eq!(trio.write(ALL, timeout), ResponseError::RequestTimedOut.code());
+    assert_eq!(three_nodes.write(ALL, timeout), ResponseError::RequestTimedOut.code());
     assert!(elapsed() - began < timeout + SECOND);
-    assert_eq!(trio.offsets(1).maximal_isr.len(), 2);
+    assert_eq!(three_nodes.offsets(1).maximal_isr.len(), 2);
 }
 
 #[test]
 fn a_resting_follower_reports_a_stalled_disk_and_returns_after_it() {
-    let trio = Trio::start(&[]);
+    let three_nodes = ThreeNodes::start(&[]);
     let path = Path::new("/data/journal").into();
     let lasted = 5 * SECOND;
     let longest = Some(PendingOperation { operation: "fdatasync", path, weight: lasted, lasted });
-    trio.nodes[2].disk.set_condition(Some(DiskCondition { longest, read_failure: None }));
-    assert!(trio.time_until_in_sync(2) < 2 * SECOND);
-    trio.nodes[2].disk.set_condition(None);
-    trio.time_until_in_sync(3);
-    trio.expect_rest();
+    three_nodes.nodes[2].disk.set_condition(Some(DiskCondition { longest, read_failure: None }));
+    assert!(three_nodes.time_until_in_sync(2) < 2 * SECOND);
+    three_nodes.nodes[2].disk.set_condition(None);
+    three_nodes.time_until_in_sync(3);
+    three_nodes.expect_rest();
 }
 
 #[test]
 fn a_follower_of_a_quiet_partition_sends_one_message_for_each_record() {
     const RECORDS: usize = 50;
-    let mut trio = Trio::start(&[]);
+    let mut three_nodes = ThreeNodes::start(&[]);
     for _ in 0..RECORDS {
-        assert_eq!(trio.write(ALL, SECOND), 0);
+        assert_eq!(three_nodes.write(ALL, SECOND), 0);
         run_for(Duration::from_millis(37));
     }
     // A tick may come between an append and its flush.
-    let messages = trio.fetches.lock().len();
+    let messages = three_nodes.fetches.lock().len();
     assert!((2 * RECORDS..=2 * RECORDS + RECORDS / 5).contains(&messages), "{messages}");
 }
 
 #[test]
 fn a_follower_whose_flush_does_not_end_asks_for_more_and_acknowledges_nothing() {
-    let mut trio = Trio::start(&[]);
-    trio.nodes[2].disk.inject(SimFault::enospc(SimOp::Write).on(".journal").always());
-    assert_eq!(trio.write(LEADER, SECOND), 0);
+    let mut three_nodes = ThreeNodes::start(&[]);
+    three_nodes.nodes[2].disk.inject(SimFault::enospc(SimOp::Write).on(".journal").always());
+    assert_eq!(three_nodes.write(LEADER, SECOND), 0);
     run_for(Duration::from_millis(150));
-    let sent = trio.fetches.lock().clone();
+    let sent = three_nodes.fetches.lock().clone();
     let of_third = sent.iter().filter(|(id, _)| *id == 3).map(|(_, it)| (it.next_offset, it.flushed_end));
     assert_eq!(of_third.collect::<Vec<_>>(), [(2, 1)]);
-    assert_eq!(trio.offsets(1).high_watermark, Offset(1));
-    trio.nodes[2].disk.clear_faults();
-    trio.expect_rest();
-    assert_eq!(trio.offsets(1).high_watermark, Offset(2));
+    assert_eq!(three_nodes.offsets(1).high_watermark, Offset(1));
+    three_nodes.nodes[2].disk.clear_faults();
+    three_nodes.expect_rest();
+    assert_eq!(three_nodes.offsets(1).high_watermark, Offset(2));
 }

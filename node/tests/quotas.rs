@@ -30,9 +30,9 @@ const LARGE: usize = 600_000;
 /// Time in which the rest is paid. Times are measured from before the large record on.
 const PAID: Duration = Duration::from_millis(500);
 
-type Authorized = BoxCloneService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
+type AuthorizedClient = BoxCloneService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
 
-fn log_in_by_grpc(node: &Node, user: &str, password: &str) -> Authorized {
+fn log_in_by_grpc(node: &Node, user: &str, password: &str) -> AuthorizedClient {
     let header = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
     BoxCloneService::new(MapRequest::new(channel(&node.grpc()), move |mut request: http::Request<Body>| {
         request.headers_mut().insert("authorization", header.parse().unwrap());
@@ -61,8 +61,8 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
             let topic_id = Bytes::copy_from_slice(topic_id.as_bytes());
             for user in ["alice", "bob"] {
                 set_password(&mut admin, user, "x").await;
-                let rights = [READ, WRITE].map(|right| rule(user, TOPIC, LITERAL, "t", right, ALLOW));
-                add_rules(&mut admin, rights.to_vec()).await;
+                let rules = [READ, WRITE].map(|operation| rule(user, TOPIC, LITERAL, "t", operation, ALLOW));
+                add_rules(&mut admin, rules.to_vec()).await;
             }
             limit_to(&mut admin, "alice", RATE).await;
 
@@ -135,7 +135,7 @@ fn further_connections_do_not_raise_a_quota() {
             set_password(&mut admin, "alice", "x").await;
             add_rules(
                 &mut admin,
-                [READ, WRITE].map(|right| rule("alice", TOPIC, LITERAL, "t", right, ALLOW)).to_vec(),
+                [READ, WRITE].map(|operation| rule("alice", TOPIC, LITERAL, "t", operation, ALLOW)).to_vec(),
             )
             .await;
             // One record takes 100 seconds to pay.

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 type Client = StrandlineClient<Channel>;
 
 #[test]
-fn a_node_that_removes_itself_answers_after_it_has_left_raft() {
+fn a_node_that_removes_itself_responds_after_it_has_left_raft() {
     let mut nodes = cluster(4, 20_261_220);
     nodes.iter_mut().for_each(common::Node::start);
     block_on(async {

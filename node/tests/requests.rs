@@ -134,7 +134,7 @@ fn every_partition_of_a_request_has_a_result_however_many_there_are() {
 }
 
 #[test]
-fn lists_are_limited_before_they_are_answered() {
+fn lists_are_limited_before_they_are_served() {
     let mut nodes = cluster(1, 7);
     nodes[0].start();
     block_on(async {

@@ -126,7 +126,7 @@ fn a_topic_accepts_only_the_ids_of_its_subjects() {
         wrong_records_are_named_and_nothing_of_their_batch_is_stored(&mut user).await;
         the_grpc_front_refuses_them_too(&mut user, &nodes[0]).await;
         strategies_and_aliases_choose_the_subject(&mut user).await;
-        a_retry_is_answered_like_its_first_copy_after_the_rules_have_changed(&mut user).await;
+        a_retry_gets_the_response_of_its_first_copy_after_the_rules_have_changed(&mut user).await;
     });
 }
 
@@ -211,7 +211,7 @@ async fn strategies_and_aliases_choose_the_subject(user: &mut User) {
     }
 }
 
-async fn a_retry_is_answered_like_its_first_copy_after_the_rules_have_changed(user: &mut User) {
+async fn a_retry_gets_the_response_of_its_first_copy_after_the_rules_have_changed(user: &mut User) {
     let numbered = |sequence, id| batch(Compression::None, Some(sequence), &[(None, Some(id))]);
     user.create("late", &[]).await;
     assert_eq!(user.write("late", numbered(0, UNKNOWN_ID)).await.base_offset, 0);

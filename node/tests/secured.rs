@@ -1,4 +1,4 @@
-//! A node on which clients must log in, its users and their rights.
+//! A node on which clients must log in, its users and their permissions.
 
 use crate::common::wire::Wire;
 use crate::common::{Node, cluster};

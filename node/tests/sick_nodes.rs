@@ -24,15 +24,15 @@ const SLOW: Duration = Duration::from_millis(300);
 const QUICK: Duration = Duration::from_millis(50);
 
 /// Three nodes with one partition. The node that leads the metadata at first leads the partition too.
-struct Trio {
+struct ThreeNodes {
     nodes: Vec<Node>,
     views: Vec<Arc<OnceLock<Inspect>>>,
     /// Indices of the replicas' nodes.
     order: [usize; 3],
 }
 
-impl Trio {
-    fn start() -> Trio {
+impl ThreeNodes {
+    fn start() -> ThreeNodes {
         let mut nodes = cluster(3, 77);
         let views: Vec<_> = nodes.iter_mut().map(Node::start_observed).collect();
         block_on(client(&nodes[0], 3));
@@ -44,7 +44,7 @@ impl Trio {
             vec![CreatableReplicaAssignment::default().with_broker_ids(ids.into())];
         block_on(async { Wire::introduced(&nodes[0]).await.ask(7, &request).await });
         run_for(SECOND);
-        Trio { nodes, views, order }
+        ThreeNodes { nodes, views, order }
     }
 
     fn first(&self) -> &Node {
@@ -97,25 +97,25 @@ impl Trio {
 
 #[test]
 fn a_node_with_a_slow_disk_leaves_the_path_and_is_back_at_once_when_another_dies() {
-    let mut trio = Trio::start();
-    trio.first().pace().set(SLOW, SLOW);
-    trio.write_for(10);
-    assert_eq!((trio.cause(), trio.partition().isr.len()), (Some(SlowCause::Disk), 2));
-    assert_ne!(trio.view().raft().leader, Some(trio.first_id().0));
-    assert!(trio.write_for(2) < QUICK);
+    let mut three_nodes = ThreeNodes::start();
+    three_nodes.first().pace().set(SLOW, SLOW);
+    three_nodes.write_for(10);
+    assert_eq!((three_nodes.cause(), three_nodes.partition().isr.len()), (Some(SlowCause::Disk), 2));
+    assert_ne!(three_nodes.view().raft().leader, Some(three_nodes.first_id().0));
+    assert!(three_nodes.write_for(2) < QUICK);
 
-    trio.nodes[trio.order[1]].kill();
+    three_nodes.nodes[three_nodes.order[1]].kill();
     run_for(8 * SECOND);
-    assert!(trio.partition().isr.contains(&trio.first_id()));
-    assert_eq!(trio.write(-1), 0);
+    assert!(three_nodes.partition().isr.contains(&three_nodes.first_id()));
+    assert_eq!(three_nodes.write(-1), 0);
 }
 
 #[test]
 fn writes_continue_within_six_seconds_when_the_disk_of_the_metadata_leader_hangs() {
-    let trio = Trio::start();
-    trio.first().pace().set(20 * SECOND, 20 * SECOND);
+    let three_nodes = ThreeNodes::start();
+    three_nodes.first().pace().set(20 * SECOND, 20 * SECOND);
     let began = elapsed();
-    while trio.write(-1) != 0 && elapsed() - began < 10 * SECOND {
+    while three_nodes.write(-1) != 0 && elapsed() - began < 10 * SECOND {
         run_for(QUICK);
     }
     assert!(elapsed() - began < 6 * SECOND, "{:?}", elapsed() - began);
@@ -123,30 +123,30 @@ fn writes_continue_within_six_seconds_when_the_disk_of_the_metadata_leader_hangs
 
 #[test]
 fn a_node_that_pauses_leaves_the_path_and_returns_by_itself() {
-    let trio = Trio::start();
+    let three_nodes = ThreeNodes::start();
     for _ in 0..8 {
-        trio.first().hang(SLOW);
+        three_nodes.first().hang(SLOW);
         run_for(SECOND);
     }
-    assert_eq!((trio.cause(), trio.partition().isr.len()), (Some(SlowCause::Pauses), 2));
+    assert_eq!((three_nodes.cause(), three_nodes.partition().isr.len()), (Some(SlowCause::Pauses), 2));
     run_for(20 * SECOND);
-    assert_eq!((trio.cause(), trio.partition().isr.len()), (None, 3));
+    assert_eq!((three_nodes.cause(), three_nodes.partition().isr.len()), (None, 3));
 }
 
 #[test]
 fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_read() {
-    let trio = Trio::start();
-    assert_eq!(trio.write(-1), 0);
-    let mut grpc = block_on(client(trio.first(), 3));
-    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(8 * SECOND));
+    let three_nodes = ThreeNodes::start();
+    assert_eq!(three_nodes.write(-1), 0);
+    let mut grpc = block_on(client(three_nodes.first(), 3));
+    three_nodes.order[1..].iter().for_each(|at| three_nodes.nodes[*at].hang(8 * SECOND));
     let began = elapsed();
     let not_leader = ResponseError::NotLeaderOrFollower.code();
-    assert_eq!([trio.write(-1), trio.write(1)], [not_leader; 2]);
+    assert_eq!([three_nodes.write(-1), three_nodes.write(1)], [not_leader; 2]);
     assert!(elapsed() - began < 4 * SECOND);
-    assert_eq!(trio.named(), (2, trio.order[1]));
+    assert_eq!(three_nodes.named(), (2, three_nodes.order[1]));
 
     let topic =
-        bytes::Bytes::copy_from_slice(trio.view().image().topic_by_name("t").unwrap().id.0.as_bytes());
+        bytes::Bytes::copy_from_slice(three_nodes.view().image().topic_by_name("t").unwrap().id.0.as_bytes());
     let is_sent_away = [0, 1].map(|offset| {
         let partitions = vec![fetch_from(&topic, 0, offset)];
         let request = v1::FetchRequest { partitions, max_wait_ms: 10, ..Default::default() };
@@ -156,20 +156,20 @@ fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_re
     assert_eq!(is_sent_away, [false, true]);
 
     run_for(10 * SECOND);
-    assert_eq!((trio.named().0, trio.write(-1)), (3, 0));
+    assert_eq!((three_nodes.named().0, three_nodes.write(-1)), (3, 0));
 }
 
 #[test]
 fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_and_says_so() {
-    let trio = Trio::start();
-    assert_eq!(trio.write(-1), 0);
-    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(20 * SECOND));
+    let three_nodes = ThreeNodes::start();
+    assert_eq!(three_nodes.write(-1), 0);
+    three_nodes.order[1..].iter().for_each(|at| three_nodes.nodes[*at].hang(20 * SECOND));
     let others_return = elapsed() + 20 * SECOND;
     run_for(5 * SECOND);
-    let client = sdk(&trio.first().grpc());
+    let client = sdk(&three_nodes.first().grpc());
     let admin = client.admin();
     assert_eq!(block_on(admin.describe_topic("t")).unwrap().partitions.len(), 1);
-    assert!(client.unconfirmed_metadata().unwrap().contains(&trio.first().grpc()));
+    assert!(client.unconfirmed_metadata().unwrap().contains(&three_nodes.first().grpc()));
 
     // Further lookups do not wait for the other nodes again.
     let began = elapsed();
@@ -181,7 +181,7 @@ fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_a
 
     // The first node responds at once, and the others while the client waits for them.
     run_for(others_return - elapsed() - SLOW);
-    let later = sdk(&trio.first().grpc());
+    let later = sdk(&three_nodes.first().grpc());
     block_on(later.admin().describe_topic("t")).unwrap();
     assert!(elapsed() + QUICK >= others_return, "it has taken the first response");
     assert_eq!(later.unconfirmed_metadata(), None);
@@ -193,43 +193,47 @@ fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_a
 
 #[test]
 fn a_node_marks_its_metadata_as_unconfirmed_before_the_others_can_fence_it() {
-    let trio = Trio::start();
-    let mut grpc = block_on(client(trio.first(), 3));
+    let three_nodes = ThreeNodes::start();
+    let mut grpc = block_on(client(three_nodes.first(), 3));
     let request = v1::MetadataRequest { all_topics: true, ..Default::default() };
     let mut is_marked = || block_on(grpc.metadata(request.clone())).unwrap().into_inner().unconfirmed;
-    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(20 * SECOND));
+    three_nodes.order[1..].iter().for_each(|at| three_nodes.nodes[*at].hang(20 * SECOND));
     run_for(SECOND);
     assert!(!is_marked(), "a short silence is no reason for doubt");
 
     // The others count from the last heartbeat, which may have come a whole interval before the silence.
-    let config = &trio.first().config;
+    let config = &three_nodes.first().config;
     let earliest_fence = config.broker_session_timeout - config.broker_heartbeat_interval;
     run_for(earliest_fence - SECOND - QUICK);
     assert!(is_marked());
-    assert_eq!(trio.named(), (3, trio.order[0]), "the node does not consider itself cut off yet");
+    assert_eq!(
+        three_nodes.named(),
+        (3, three_nodes.order[0]),
+        "the node does not consider itself cut off yet"
+    );
 }
 
 #[test]
 fn a_follower_that_cannot_truncate_its_log_wakes_its_readers_and_tries_again() {
-    let trio = Trio::start();
-    assert_eq!(trio.write(-1), 0);
+    let three_nodes = ThreeNodes::start();
+    assert_eq!(three_nodes.write(-1), 0);
     // The first node gets records that its successor lacks.
-    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(SECOND));
-    assert_eq!([trio.write(1), trio.write(1), trio.write(1)], [0; 3]);
-    trio.first().hang(10 * SECOND);
+    three_nodes.order[1..].iter().for_each(|at| three_nodes.nodes[*at].hang(SECOND));
+    assert_eq!([three_nodes.write(1), three_nodes.write(1), three_nodes.write(1)], [0; 3]);
+    three_nodes.first().hang(10 * SECOND);
     run_for(8 * SECOND);
-    assert_eq!(trio.write(-1), 0);
+    assert_eq!(three_nodes.write(-1), 0);
 
     // A truncation reads the log to find the batch at which it cuts.
     let fault = SimFault::enomem(SimOp::Read).on("logs/").always();
     let failures = fault.hits();
-    trio.first().disk.inject(fault);
+    three_nodes.first().disk.inject(fault);
     let began = elapsed();
     while failures.count() == 0 {
         assert!(elapsed() - began < 30 * SECOND, "the node has not tried to truncate its log");
         run_for(QUICK);
     }
-    let view = trio.views[trio.order[0]].get().unwrap();
+    let view = three_nodes.views[three_nodes.order[0]].get().unwrap();
     let tp = *view.image().partitions.keys().next().unwrap();
     for _ in 0..2 {
         let before = failures.count();
@@ -238,48 +242,48 @@ fn a_follower_that_cannot_truncate_its_log_wakes_its_readers_and_tries_again() {
         assert!(failures.count() > before, "a failed truncation has woken it");
     }
 
-    trio.first().disk.clear_faults();
+    three_nodes.first().disk.clear_faults();
     run_for(20 * SECOND);
-    assert!(trio.partition().isr.contains(&trio.first_id()));
+    assert!(three_nodes.partition().isr.contains(&three_nodes.first_id()));
 }
 
 #[test]
 fn the_survivor_of_dead_processes_still_names_itself() {
-    let mut trio = Trio::start();
-    for at in [trio.order[1], trio.order[2]] {
-        trio.nodes[at].kill();
+    let mut three_nodes = ThreeNodes::start();
+    for at in [three_nodes.order[1], three_nodes.order[2]] {
+        three_nodes.nodes[at].kill();
     }
     run_for(5 * SECOND);
-    assert_eq!(trio.named(), (3, trio.order[0]));
+    assert_eq!(three_nodes.named(), (3, three_nodes.order[0]));
 }
 
 #[test]
 fn a_slow_node_sends_a_transactional_producer_to_another_one() {
-    let trio = Trio::start();
-    let mut producer = block_on(Transactional::new(trio.first(), "p", TransactionFlow::Explicit));
+    let three_nodes = ThreeNodes::start();
+    let mut producer = block_on(Transactional::new(three_nodes.first(), "p", TransactionFlow::Explicit));
     assert_eq!(block_on(producer.add_group(3)), 0);
     for _ in 0..8 {
-        trio.first().hang(SLOW);
+        three_nodes.first().hang(SLOW);
         run_for(SECOND);
     }
-    assert_eq!(trio.cause(), Some(SlowCause::Pauses));
+    assert_eq!(three_nodes.cause(), Some(SlowCause::Pauses));
     block_on(async {
         let codes = [producer.add_group(3).await, producer.try_end(true).await];
         assert_eq!(codes, [ResponseError::NotCoordinator.code(); 2]);
-        producer.wire = Wire::introduced(&trio.nodes[trio.order[1]]).await;
+        producer.wire = Wire::introduced(&three_nodes.nodes[three_nodes.order[1]]).await;
         producer.end(true).await;
     });
 }
 
 #[test]
 fn a_coordinator_that_is_cut_off_ends_the_joins_that_wait() {
-    let trio = Trio::start();
-    let mut any = block_on(client(trio.first(), 3));
+    let three_nodes = ThreeNodes::start();
+    let mut any = block_on(client(three_nodes.first(), 3));
     let find = v1::FindCoordinatorRequest { group: "g".into() };
     let at = block_on(any.find_coordinator(find)).unwrap().into_inner().broker_id as usize - 1;
-    let mut coordinator = block_on(client(&trio.nodes[at], 3));
+    let mut coordinator = block_on(client(&three_nodes.nodes[at], 3));
     for step in [1, 2] {
-        trio.nodes[(at + step) % 3].hang(20 * SECOND);
+        three_nodes.nodes[(at + step) % 3].hang(20 * SECOND);
     }
     let join = v1::JoinGroupRequest {
         group: "g".into(),
@@ -298,17 +302,17 @@ fn a_coordinator_that_is_cut_off_ends_the_joins_that_wait() {
 
 #[test]
 fn a_slightly_slower_follower_returns_to_the_isr_while_writes_continue() {
-    let trio = Trio::start();
-    let follower = &trio.nodes[trio.order[1]];
+    let three_nodes = ThreeNodes::start();
+    let follower = &three_nodes.nodes[three_nodes.order[1]];
     follower.pace().set(QUICK, QUICK);
     follower.hang(5 * SECOND);
     run_for(4 * SECOND + 10 * QUICK);
-    assert_eq!(trio.partition().isr.len(), 2);
+    assert_eq!(three_nodes.partition().isr.len(), 2);
     let request = produce("t", 0, 1, batch(&["value"]));
     block_on(async {
-        let mut wire = Wire::introduced(trio.first()).await;
+        let mut wire = Wire::introduced(three_nodes.first()).await;
         let until = elapsed() + 5 * SECOND;
-        while trio.partition().isr.len() < 3 {
+        while three_nodes.partition().isr.len() < 3 {
             assert!(elapsed() < until, "the follower stays out");
             wire.ask(9, &request).await;
         }

@@ -1,4 +1,4 @@
-//! Answers on a Produce stream: none is lost when the client reads late, or when its login ends.
+//! Responses on a Produce stream: none is lost when the client reads late, or when its login ends.
 
 use crate::common::wire::batch;
 use crate::common::{Node, channel, channel_with, client, cluster};
@@ -49,7 +49,7 @@ async fn log_end(client: &mut StrandlineClient<Channel>, topic_id: &Bytes) -> i6
 }
 
 #[test]
-fn a_client_that_reads_late_gets_all_answers() {
+fn a_client_that_reads_late_gets_all_responses() {
     const REQUESTS: u64 = 5000;
     let mut nodes = cluster(1, 21);
     nodes[0].start();
@@ -57,7 +57,7 @@ fn a_client_that_reads_late_gets_all_answers() {
         let mut other = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let topic_id = other.create_topic(request).await.unwrap().into_inner().topic_id;
-        // The window has no room for all answers.
+        // The window has no room for all responses.
         let channel = channel_with(&nodes[0].grpc(), |endpoint| endpoint.initial_stream_window_size(65_535));
         let (requests, stream) = tokio::sync::mpsc::channel(REQUESTS as usize);
         for id in 0..REQUESTS {
@@ -105,7 +105,7 @@ fn cluster_with_tokens() -> (Vec<Node>, EcdsaKeyPair) {
 }
 
 /// A stream to the leader of a new topic.
-struct Expiring {
+struct ExpiringStream {
     leader: usize,
     topic_id: Bytes,
     requests: tokio::sync::mpsc::Sender<ProduceRequest>,
@@ -118,7 +118,7 @@ async fn expiring_stream(
     key: &EcdsaKeyPair,
     configs: &[(&str, &str)],
     seconds: u64,
-) -> Expiring {
+) -> ExpiringStream {
     let mut any = client(&nodes[0], 3).await;
     let request = CreateTopicRequest {
         name: "t".to_owned(),
@@ -144,14 +144,14 @@ async fn expiring_stream(
     let mut call = Request::new(ReceiverStream::new(stream));
     call.metadata_mut().insert("authorization", header.parse().unwrap());
     let responses = client.produce(call).await.unwrap().into_inner();
-    Expiring { leader, topic_id, requests, responses }
+    ExpiringStream { leader, topic_id, requests, responses }
 }
 
 #[test]
-fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
+fn open_requests_get_responses_before_the_stream_ends_with_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
     block_on(async {
-        let Expiring { leader, topic_id, requests, mut responses } =
+        let ExpiringStream { leader, topic_id, requests, mut responses } =
             expiring_stream(&nodes, &key, &[], 3).await;
         requests.send(write(1, &topic_id)).await.unwrap();
         assert_eq!(responses.message().await.unwrap().unwrap().partitions[0].error, None);
@@ -172,7 +172,7 @@ fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
 fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
     let configs = [("confluent.value.schema.validation", "true")];
-    let Expiring { leader, topic_id, requests, mut responses } =
+    let ExpiringStream { leader, topic_id, requests, mut responses } =
         block_on(expiring_stream(&nodes, &key, &configs, 6));
     let unknown_id = || {
         let mut request = write(1, &topic_id);

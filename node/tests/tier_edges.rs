@@ -175,27 +175,27 @@ fn a_rewind_into_a_remote_batch_survives_a_power_loss_between_its_steps() {
     // The remote end before and after it is lowered.
     for remote_end in [12, 4] {
         let change = |node: &mut Node| node.use_bucket(&SimBucket::default());
-        on_two_clusters_with(1, 1, change, async |here, there| {
-            here.nodes[0].kill();
-            let node = here.nodes[0].start_observed();
-            crate::common::client(&here.nodes[0], 1).await;
-            there.create_topic("t", 1, FOR_EVER).await;
-            here.start_link(there.as_source()).await;
-            here.await_partitions("t", |it| it.joined).await;
-            here.alter("t", &[ENABLED, ("local.retention.ms", "1")]).await.unwrap();
-            there.fill("t", 0, 4).await;
-            let earlier = there.nodes[0].disk.fork(1);
-            there.write("t", 0, &["a", "b", "lost"]).await;
-            there.fill("t", 0, 5).await;
-            here.await_offset("t", 0, LOCAL_START, 12).await;
+        on_two_clusters_with(1, 1, change, async |local, remote| {
+            local.nodes[0].kill();
+            let node = local.nodes[0].start_observed();
+            crate::common::client(&local.nodes[0], 1).await;
+            remote.create_topic("t", 1, FOR_EVER).await;
+            local.start_link(remote.as_source()).await;
+            local.await_partitions("t", |it| it.joined).await;
+            local.alter("t", &[ENABLED, ("local.retention.ms", "1")]).await.unwrap();
+            remote.fill("t", 0, 4).await;
+            let earlier = remote.nodes[0].disk.fork(1);
+            remote.write("t", 0, &["a", "b", "lost"]).await;
+            remote.fill("t", 0, 5).await;
+            local.await_offset("t", 0, LOCAL_START, 12).await;
 
-            pause(here, true).await;
-            there.nodes[0].kill();
-            there.nodes[0].disk = earlier;
-            there.nodes[0].start();
-            there.write("t", 0, &["a", "b", "new"]).await;
-            there.fill("t", 0, 7).await;
-            here.node().bucket().set_delay(Duration::from_millis(50));
+            pause(local, true).await;
+            remote.nodes[0].kill();
+            remote.nodes[0].disk = earlier;
+            remote.nodes[0].start();
+            remote.write("t", 0, &["a", "b", "new"]).await;
+            remote.fill("t", 0, 7).await;
+            local.node().bucket().set_delay(Duration::from_millis(50));
             let has_reached_step = || {
                 let image = node.get().unwrap().image();
                 let (tp, log) = image.tiers.logs.iter().next().unwrap();
@@ -209,18 +209,18 @@ fn a_rewind_into_a_remote_batch_survives_a_power_loss_between_its_steps() {
             tokio::select! {
                 biased;
                 () = step => {}
-                () = pause(here, false) => panic!("the rewind has passed the remote end {remote_end}"),
+                () = pause(local, false) => panic!("the rewind has passed the remote end {remote_end}"),
             }
-            here.nodes[0].power_loss();
-            here.nodes[0].start();
-            here.await_offset("t", 0, LAST_UPLOADED, 13).await;
-            assert_eq!(here.records("t", 0).await, there.records("t", 0).await, "at {remote_end}");
+            local.nodes[0].power_loss();
+            local.nodes[0].start();
+            local.await_offset("t", 0, LAST_UPLOADED, 13).await;
+            assert_eq!(local.records("t", 0).await, remote.records("t", 0).await, "at {remote_end}");
             let request = v1::ListLostRequest { link: LINK.to_owned() };
-            let lost = here.links().await.list_lost(request).await.unwrap().into_inner().ranges;
+            let lost = local.links().await.list_lost(request).await.unwrap().into_inner().ranges;
             let lost: Vec<i64> = lost.iter().flat_map(|range| range.first_offset..range.end_offset).collect();
             assert_eq!(lost, Vec::from_iter(6..12), "at {remote_end}");
-            here.nodes[0].kill();
-            there.nodes[0].kill();
+            local.nodes[0].kill();
+            remote.nodes[0].kill();
         });
     }
 }

@@ -7,7 +7,7 @@ use crate::common::{Node, client};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_bucket::{PartitionDir, Survey};
+use strandline_bucket::{BucketLog, PartitionDir};
 use strandline_client::{NewTopic, OffsetSpec, ReadOptions, TopicPartition};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_record::{BatchBuilder, Compression};
@@ -378,7 +378,7 @@ fn a_failover_keeps_deleted_records_deleted_and_the_next_leader_removes_their_ob
         await_deletion(bucket, 10).await;
         assert_eq!(settled(side).await, [10, 20, 19]);
         assert_eq!(read_all(side).await, records[10..]);
-        assert_eq!(Survey::of(&dir, &bucket.listing("")).start.unwrap().1.get(), 10);
+        assert_eq!(BucketLog::of(&dir, &bucket.listing("")).start.unwrap().1.get(), 10);
         assert_eq!(bucket.paths().iter().filter(|path| path.ends_with(".start")).count(), 1);
         assert!(bucket.object(&foreign).is_some());
     });
@@ -502,7 +502,7 @@ fn disabling_needs_consent_and_enabling_again_begins_at_the_local_start() {
 }
 
 #[test]
-fn a_formerly_compacted_topic_is_uploaded_with_its_holes() {
+fn a_formerly_compacted_topic_is_uploaded_with_its_gaps() {
     let change = |node: &mut Node| node.config.log_cleaner_backoff = Duration::from_millis(200);
     on_tiered_cluster_with(1, change, async |side, _| {
         create(side, 1, &[DISABLED, ("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0")]).await;

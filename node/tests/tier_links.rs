@@ -22,86 +22,86 @@ async fn setting(side: &Side, key: &str) -> Option<String> {
     side.sdk().admin().describe_topic("t").await.unwrap().configs.get(key).cloned()
 }
 
-/// Links the clusters with a topic that is tiered only here.
-async fn tier_the_copy(here: &Side, there: &Side) {
-    there.create_topic("t", 1, FOR_EVER).await;
-    here.start_link(there.as_source()).await;
-    here.await_partitions("t", |it| it.joined).await;
-    here.alter("t", &[("remote.storage.enable", "true"), ("local.retention.ms", "1")]).await.unwrap();
+/// Links the clusters with a topic that is tiered only locally.
+async fn tier_the_copy(local: &Side, remote: &Side) {
+    remote.create_topic("t", 1, FOR_EVER).await;
+    local.start_link(remote.as_source()).await;
+    local.await_partitions("t", |it| it.joined).await;
+    local.alter("t", &[("remote.storage.enable", "true"), ("local.retention.ms", "1")]).await.unwrap();
 }
 
 #[test]
 fn a_copy_gets_remote_records_uploads_its_own_and_follows_only_the_log_start() {
-    with_buckets(async |here, there| {
-        there.create_topic("t", 1, TIERED).await;
-        let mut records = there.fill("t", 0, 20).await;
-        there.await_offset("t", 0, LOCAL_START, 20).await;
-        here.start_link(there.as_source()).await;
-        here.await_offset("t", 0, LOCAL_START, 20).await;
+    with_buckets(async |local, remote| {
+        remote.create_topic("t", 1, TIERED).await;
+        let mut records = remote.fill("t", 0, 20).await;
+        remote.await_offset("t", 0, LOCAL_START, 20).await;
+        local.start_link(remote.as_source()).await;
+        local.await_offset("t", 0, LOCAL_START, 20).await;
         // The next join compares records that both sides have only in their buckets.
-        pause(here, true).await;
-        records.extend(there.fill("t", 0, 10).await);
-        there.await_offset("t", 0, LOCAL_START, 30).await;
-        pause(here, false).await;
-        here.await_offset("t", 0, LOCAL_START, 30).await;
-        assert_eq!(here.verify("t", 0).await, (30, None));
-        there.node().bucket().set_outage(true);
-        assert_eq!(here.records("t", 0).await, records);
+        pause(local, true).await;
+        records.extend(remote.fill("t", 0, 10).await);
+        remote.await_offset("t", 0, LOCAL_START, 30).await;
+        pause(local, false).await;
+        local.await_offset("t", 0, LOCAL_START, 30).await;
+        assert_eq!(local.verify("t", 0).await, (30, None));
+        remote.node().bucket().set_outage(true);
+        assert_eq!(local.records("t", 0).await, records);
 
-        delete_before(there, 12).await;
-        assert_eq!(here.await_offset("t", 0, LOG_START, 12).await, 12);
-        assert_eq!(here.records("t", 0).await, records[12..]);
-        let counters = here.await_status(|_| true).await.counters.unwrap();
+        delete_before(remote, 12).await;
+        assert_eq!(local.await_offset("t", 0, LOG_START, 12).await, 12);
+        assert_eq!(local.records("t", 0).await, records[12..]);
+        let counters = local.await_status(|_| true).await.counters.unwrap();
         assert_eq!((counters.missed_records, counters.cut_records), (0, 0));
     });
 }
 
 #[test]
-fn a_copy_without_a_bucket_is_not_tiered_and_waits_for_the_bucket_there() {
-    with_buckets(async |here, there| {
-        here.nodes[0].kill();
-        (here.nodes[0].bucket, here.nodes[0].config.remote_log_location) = (None, None);
-        here.nodes[0].start();
-        there.create_topic("t", 1, TIERED).await;
-        let records = there.fill("t", 0, 10).await;
-        there.await_offset("t", 0, LOCAL_START, 10).await;
-        there.node().bucket().set_outage(true);
-        here.start_link(there.as_source()).await;
+fn a_copy_without_a_bucket_is_not_tiered_and_waits_for_the_remote_clusters_bucket() {
+    with_buckets(async |local, remote| {
+        local.nodes[0].kill();
+        (local.nodes[0].bucket, local.nodes[0].config.remote_log_location) = (None, None);
+        local.nodes[0].start();
+        remote.create_topic("t", 1, TIERED).await;
+        let records = remote.fill("t", 0, 10).await;
+        remote.await_offset("t", 0, LOCAL_START, 10).await;
+        remote.node().bucket().set_outage(true);
+        local.start_link(remote.as_source()).await;
         sleep(10 * SECOND).await;
-        assert_eq!(here.offset("t", 0, LOG_END).await, 0);
-        there.node().bucket().set_outage(false);
-        here.await_offset("t", 0, LOG_END, 10).await;
-        assert_eq!(here.records("t", 0).await, records);
-        assert_eq!(setting(here, "remote.storage.enable").await, None);
+        assert_eq!(local.offset("t", 0, LOG_END).await, 0);
+        remote.node().bucket().set_outage(false);
+        local.await_offset("t", 0, LOG_END, 10).await;
+        assert_eq!(local.records("t", 0).await, records);
+        assert_eq!(setting(local, "remote.storage.enable").await, None);
     });
 }
 
 #[test]
 fn a_copy_keeps_its_own_tiering_when_it_follows_other_settings() {
-    with_buckets(async |here, there| {
-        tier_the_copy(here, there).await;
-        there.alter("t", &[("remote.log.copy.disable", "true"), ("segment.ms", "77777")]).await.unwrap();
-        eventually(async || setting(here, "segment.ms").await.ok_or("not copied")).await;
-        assert_eq!(setting(here, "remote.storage.enable").await.as_deref(), Some("true"));
-        assert_eq!(setting(here, "local.retention.ms").await.as_deref(), Some("1"));
-        assert_eq!(setting(here, "remote.log.copy.disable").await, None);
+    with_buckets(async |local, remote| {
+        tier_the_copy(local, remote).await;
+        remote.alter("t", &[("remote.log.copy.disable", "true"), ("segment.ms", "77777")]).await.unwrap();
+        eventually(async || setting(local, "segment.ms").await.ok_or("not copied")).await;
+        assert_eq!(setting(local, "remote.storage.enable").await.as_deref(), Some("true"));
+        assert_eq!(setting(local, "local.retention.ms").await.as_deref(), Some("1"));
+        assert_eq!(setting(local, "remote.log.copy.disable").await, None);
     });
 }
 
 #[test]
 fn a_pull_rests_while_uploads_are_behind() {
-    with_buckets(async |here, there| {
-        tier_the_copy(here, there).await;
-        here.node().bucket().set_delay(2 * SECOND);
+    with_buckets(async |local, remote| {
+        tier_the_copy(local, remote).await;
+        local.node().bucket().set_delay(2 * SECOND);
         let large = "x".repeat(10_000);
         for _ in 0..60 {
-            there.write("t", 0, &[&large]).await;
+            remote.write("t", 0, &[&large]).await;
             sleep(SECOND / 50).await;
         }
-        here.await_partitions("t", |it| it.waiting.contains("uploads") && it.high_watermark < 40).await;
-        here.node().bucket().set_delay(Duration::ZERO);
-        here.await_offset("t", 0, LOCAL_START, 60).await;
-        assert_eq!(here.verify("t", 0).await, (60, None));
+        local.await_partitions("t", |it| it.waiting.contains("uploads") && it.high_watermark < 40).await;
+        local.node().bucket().set_delay(Duration::ZERO);
+        local.await_offset("t", 0, LOCAL_START, 60).await;
+        assert_eq!(local.verify("t", 0).await, (60, None));
     });
 }
 
@@ -123,25 +123,25 @@ fn a_restore_keeps_the_pace_of_the_uploads() {
 
 #[test]
 fn a_rewind_below_the_local_start_keeps_the_lost_records_and_replaces_them() {
-    with_buckets(async |here, there| {
-        tier_the_copy(here, there).await;
-        let mut records = there.fill("t", 0, 10).await;
-        let earlier = there.nodes[0].disk.fork(1);
-        there.fill("t", 0, 15).await;
-        here.await_offset("t", 0, LOCAL_START, 25).await;
+    with_buckets(async |local, remote| {
+        tier_the_copy(local, remote).await;
+        let mut records = remote.fill("t", 0, 10).await;
+        let earlier = remote.nodes[0].disk.fork(1);
+        remote.fill("t", 0, 15).await;
+        local.await_offset("t", 0, LOCAL_START, 25).await;
         // The cache gets the records that will be cut.
-        assert_eq!(here.records("t", 0).await.len(), 25);
+        assert_eq!(local.records("t", 0).await.len(), 25);
 
-        pause(here, true).await;
-        there.nodes[0].kill();
-        there.nodes[0].disk = earlier;
-        there.nodes[0].start();
-        records.extend(there.fill("t", 0, 20).await);
-        pause(here, false).await;
-        here.await_offset("t", 0, LOCAL_START, 30).await;
-        assert_eq!(here.records("t", 0).await, records);
+        pause(local, true).await;
+        remote.nodes[0].kill();
+        remote.nodes[0].disk = earlier;
+        remote.nodes[0].start();
+        records.extend(remote.fill("t", 0, 20).await);
+        pause(local, false).await;
+        local.await_offset("t", 0, LOCAL_START, 30).await;
+        assert_eq!(local.records("t", 0).await, records);
         let request = v1::ListLostRequest { link: LINK.to_owned() };
-        let lost = here.links().await.list_lost(request).await.unwrap().into_inner().ranges;
+        let lost = local.links().await.list_lost(request).await.unwrap().into_inner().ranges;
         let lost: Vec<i64> = lost.iter().flat_map(|range| range.first_offset..range.end_offset).collect();
         assert_eq!(lost, Vec::from_iter(10..25));
     });
@@ -150,87 +150,87 @@ fn a_rewind_below_the_local_start_keeps_the_lost_records_and_replaces_them() {
 #[test]
 fn a_rewind_that_cuts_a_marker_leaves_the_outcome_to_the_bucket() {
     for commits in [true, false] {
-        with_buckets(async |here, there| {
-            there.create_topic("t", 1, &[FOR_EVER[0], ("remote.storage.enable", "true")]).await;
-            for (side, other, is_primary) in [(&*there, &*here, true), (&*here, &*there, false)] {
+        with_buckets(async |local, remote| {
+            remote.create_topic("t", 1, &[FOR_EVER[0], ("remote.storage.enable", "true")]).await;
+            for (side, other, is_primary) in [(&*remote, &*local, true), (&*local, &*remote, false)] {
                 let kind = v1::LinkKind::Strandline.into();
                 let settings = Some(v1::LinkSettings { kind, ..other.as_source() });
                 let request = v1::StartLinkRequest { settings, is_primary, ..Default::default() };
                 assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
             }
             // The second transaction keeps the marker of the first one from the mirror.
-            let mut first = Transactional::new(there.node(), "first", Implicit).await;
-            let mut second = Transactional::new(there.node(), "second", Implicit).await;
+            let mut first = Transactional::new(remote.node(), "first", Implicit).await;
+            let mut second = Transactional::new(remote.node(), "second", Implicit).await;
             first.write(0, "first").await;
             second.write(0, "lost").await;
             first.end(commits).await;
-            here.await_partitions("t", |it| it.joined && it.high_watermark == 1).await;
-            let new = here.sdk().admin().links();
-            let old = there.sdk().admin().links();
+            local.await_partitions("t", |it| it.joined && it.high_watermark == 1).await;
+            let new = local.sdk().admin().links();
+            let old = remote.sdk().admin().links();
             new.promote(LINK, &[]).await.unwrap();
             second.end(true).await;
-            there.await_offset("t", 0, LAST_UPLOADED, 3).await;
+            remote.await_offset("t", 0, LAST_UPLOADED, 3).await;
 
-            here.write("t", 0, &["new"]).await;
+            local.write("t", 0, &["new"]).await;
             old.rejoin(&new, LINK, &[]).await.unwrap();
             let all = [(0, "first"), (1, "new")];
-            there.await_records("t", 0, &all[usize::from(!commits)..]).await;
-            assert_eq!(there.offset("t", 0, LOG_START).await, 0);
-            assert_eq!(there.offset("t", 0, LOCAL_START).await, 1, "the local log has no open transaction");
-            here.nodes[0].kill();
-            there.nodes[0].kill();
+            remote.await_records("t", 0, &all[usize::from(!commits)..]).await;
+            assert_eq!(remote.offset("t", 0, LOG_START).await, 0);
+            assert_eq!(remote.offset("t", 0, LOCAL_START).await, 1, "the local log has no open transaction");
+            local.nodes[0].kill();
+            remote.nodes[0].kill();
         });
     }
 }
 
 #[test]
 fn retention_by_size_counts_no_bytes_that_a_rewind_has_cut() {
-    with_buckets(async |here, there| {
-        tier_the_copy(here, there).await;
-        there.write("t", 0, &["in an object that stays whole"]).await;
-        here.await_offset("t", 0, LAST_UPLOADED, 0).await;
+    with_buckets(async |local, remote| {
+        tier_the_copy(local, remote).await;
+        remote.write("t", 0, &["in an object that stays whole"]).await;
+        local.await_offset("t", 0, LAST_UPLOADED, 0).await;
         // The next two batches arrive together, and so share an object.
-        pause(here, true).await;
-        there.write("t", 0, &["kept"]).await;
-        let earlier = there.nodes[0].disk.fork(1);
-        there.write("t", 0, &[&"x".repeat(3_000)]).await;
-        pause(here, false).await;
-        here.await_offset("t", 0, LOCAL_START, 3).await;
+        pause(local, true).await;
+        remote.write("t", 0, &["kept"]).await;
+        let earlier = remote.nodes[0].disk.fork(1);
+        remote.write("t", 0, &[&"x".repeat(3_000)]).await;
+        pause(local, false).await;
+        local.await_offset("t", 0, LOCAL_START, 3).await;
 
-        pause(here, true).await;
-        there.nodes[0].kill();
-        there.nodes[0].disk = earlier;
-        there.nodes[0].start();
-        there.write("t", 0, &["new", "newer"]).await;
-        pause(here, false).await;
-        here.await_offset("t", 0, LOCAL_START, 4).await;
+        pause(local, true).await;
+        remote.nodes[0].kill();
+        remote.nodes[0].disk = earlier;
+        remote.nodes[0].start();
+        remote.write("t", 0, &["new", "newer"]).await;
+        pause(local, false).await;
+        local.await_offset("t", 0, LOCAL_START, 4).await;
         // A topic has no retention of its own while it pulls.
         let cutover = v1::CutoverRequest { quiet_ms: Some(300), ..Default::default() };
-        assert_eq!(here.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
-        here.await_state("t", v1::LinkTopicState::Open).await;
-        here.alter("t", &[("retention.bytes", "3000")]).await.unwrap();
+        assert_eq!(local.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
+        local.await_state("t", v1::LinkTopicState::Open).await;
+        local.alter("t", &[("retention.bytes", "3000")]).await.unwrap();
         sleep(10 * SECOND).await;
-        assert_eq!(here.offset("t", 0, LOG_START).await, 0);
-        here.alter("t", &[("retention.bytes", "1")]).await.unwrap();
-        here.await_offset("t", 0, LOG_START, 2).await;
+        assert_eq!(local.offset("t", 0, LOG_START).await, 0);
+        local.alter("t", &[("retention.bytes", "1")]).await.unwrap();
+        local.await_offset("t", 0, LOG_START, 2).await;
     });
 }
 
 #[test]
 fn a_tiered_topic_goes_back_with_all_records() {
-    with_buckets(async |here, there| {
-        tier_the_copy(here, there).await;
-        let mut records = there.fill("t", 0, 5).await;
+    with_buckets(async |local, remote| {
+        tier_the_copy(local, remote).await;
+        let mut records = remote.fill("t", 0, 5).await;
         let cutover = v1::CutoverRequest { quiet_ms: Some(300), ..Default::default() };
-        assert_eq!(here.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
-        here.await_state("t", v1::LinkTopicState::Open).await;
-        there.nodes[0].kill();
-        records.extend(here.fill("t", 0, 20).await);
-        here.await_offset("t", 0, LAST_UPLOADED, 24).await;
-        here.nodes[0].kill();
-        here.nodes[0].start();
-        there.nodes[0].start();
-        there.await_offset("t", 0, LOG_END, 25).await;
-        assert_eq!(there.records("t", 0).await, records);
+        assert_eq!(local.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
+        local.await_state("t", v1::LinkTopicState::Open).await;
+        remote.nodes[0].kill();
+        records.extend(local.fill("t", 0, 20).await);
+        local.await_offset("t", 0, LAST_UPLOADED, 24).await;
+        local.nodes[0].kill();
+        local.nodes[0].start();
+        remote.nodes[0].start();
+        remote.await_offset("t", 0, LOG_END, 25).await;
+        assert_eq!(remote.records("t", 0).await, records);
     });
 }

@@ -127,8 +127,8 @@ fn batches_that_add_their_partition_stay_in_order_and_a_late_one_opens_nothing()
             }
             for _ in 0..3 {
                 let (_, response) = wire.receive::<ProduceRequest>(IMPLICIT).await;
-                let answer = produced(&response).unwrap();
-                assert_eq!((answer.error_code, answer.base_offset), (0, log.len() as i64));
+                let result = produced(&response).unwrap();
+                assert_eq!((result.error_code, result.base_offset), (0, log.len() as i64));
                 log.push(DATA);
             }
             producer.end(outcome == Committed).await;

@@ -3,4 +3,4 @@
 #[path = "../../tests/common/mod.rs"]
 mod common;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| common::strangers::connection(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| common::fuzz_client::connection(data));

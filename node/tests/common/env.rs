@@ -4,7 +4,7 @@ use futures::future::{BoxFuture, ready};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_bucket::{Bucket, Sizes};
+use strandline_bucket::{Bucket, UploadSizes};
 use strandline_metadata::MetadataVersion;
 use strandline_node::config::NodeConfig;
 use strandline_node::env::{Env, Listener};
@@ -23,7 +23,7 @@ pub struct TestEnv {
     pub clock_ahead_ms: i64,
     pub metadata_version_max: MetadataVersion,
     pub bucket: Option<SimBucket>,
-    pub tier_sizes: Sizes,
+    pub tier_sizes: UploadSizes,
 }
 
 impl Env for TestEnv {
@@ -61,7 +61,7 @@ impl Env for TestEnv {
     fn bucket(&self, _: &NodeConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
         Ok(self.bucket.clone().map(|bucket| Arc::new(bucket) as Arc<dyn Bucket>))
     }
-    fn tier_sizes(&self) -> Sizes {
+    fn tier_sizes(&self) -> UploadSizes {
         self.tier_sizes
     }
     fn die(&self, what: &str, error: &io::Error) {

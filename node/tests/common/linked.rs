@@ -1,5 +1,5 @@
-//! Two clusters with a link between them. The one *there* has no link of its own unless a test starts one, so it stands
-//! for Kafka.
+//! Two clusters with a link between them. The *remote* one has no link of its own unless a test starts one, so it
+//! stands for Kafka.
 
 use super::wire::{Wire, batch};
 use super::{Node, channel, client, steady_cluster};
@@ -25,34 +25,34 @@ pub struct Side {
     pub nodes: Vec<Node>,
 }
 
-/// Starts clusters of these sizes, and runs a test with the one here and the one there. They are not linked yet.
-pub fn on_two_clusters(here: u64, there: u64, test: impl AsyncFnOnce(&mut Side, &mut Side)) {
-    on_two_clusters_with(here, there, |_| {}, test);
+/// Starts clusters of these sizes, and runs a test with the local and the remote one. They are not linked yet.
+pub fn on_two_clusters(local: u64, remote: u64, test: impl AsyncFnOnce(&mut Side, &mut Side)) {
+    on_two_clusters_with(local, remote, |_| {}, test);
 }
 
 /// Like [`on_two_clusters`], with a change of each node before it starts.
 pub fn on_two_clusters_with(
-    here: u64,
-    there: u64,
+    local: u64,
+    remote: u64,
     change: fn(&mut Node),
     test: impl AsyncFnOnce(&mut Side, &mut Side),
 ) {
     let mut sides =
-        [(here, 11), (there, 12)].map(|(count, seed)| Side { nodes: steady_cluster(count, seed) });
+        [(local, 11), (remote, 12)].map(|(count, seed)| Side { nodes: steady_cluster(count, seed) });
     sides.iter_mut().flat_map(|side| &mut side.nodes).for_each(|node| {
         change(node);
         node.start();
     });
-    let [here, there] = &mut sides;
+    let [local, remote] = &mut sides;
     block_on(async {
-        for side in [&*here, &*there] {
+        for side in [&*local, &*remote] {
             client(&side.nodes[0], side.nodes.len()).await;
             // The Kafka listeners open last.
             for node in &side.nodes {
                 Wire::connect(node).await;
             }
         }
-        test(here, there).await;
+        test(local, remote).await;
     });
 }
 
@@ -101,9 +101,9 @@ impl Side {
         for node in self.running() {
             let response =
                 Wire::introduced(node).await.ask(9, &produce(topic, partition, -1, batch.clone())).await;
-            let answer = produced(&response).expect("an answer for the partition");
-            match ResponseError::try_from_code(answer.error_code) {
-                None => return Ok(answer.base_offset),
+            let result = produced(&response).expect("an answer for the partition");
+            match ResponseError::try_from_code(result.error_code) {
+                None => return Ok(result.base_offset),
                 Some(ResponseError::NotLeaderOrFollower) => {}
                 Some(error) => return Err(error),
             }

@@ -3,8 +3,8 @@
 #![allow(dead_code, reason = "each test program uses its own part")]
 
 mod env;
+pub mod fuzz_client;
 pub mod linked;
-pub mod strangers;
 // The fuzz targets include this directory too, and do not depend on the SDK.
 #[cfg(test)]
 pub mod tiered;
@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_bucket::Sizes;
+use strandline_bucket::UploadSizes;
 use strandline_metadata::MetadataVersion;
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
 use strandline_node::inspect::Inspect;
@@ -35,7 +35,7 @@ pub struct Node {
     /// Lower for a node that stands for an earlier release.
     pub metadata_version_max: MetadataVersion,
     pub bucket: Option<SimBucket>,
-    pub tier_sizes: Sizes,
+    pub tier_sizes: UploadSizes,
     /// Added to the wall clock from the next start on.
     pub clock_ahead_ms: i64,
     /// Changes with each start.
@@ -152,7 +152,7 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
                 disk: SimDisk::new(seed),
                 metadata_version_max: MetadataVersion::LATEST,
                 bucket: None,
-                tier_sizes: Sizes::default(),
+                tier_sizes: UploadSizes::default(),
                 seed,
                 clock_ahead_ms: 0,
                 running: None,
@@ -161,7 +161,7 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
         .collect()
 }
 
-/// Like [`cluster`], but a short stall starts no election, in which a request would get no certain answer.
+/// Like [`cluster`], but a short stall starts no election, in which a request would get no certain response.
 pub fn steady_cluster(count: u64, seed: u64) -> Vec<Node> {
     let mut nodes = cluster(count, seed);
     for node in &mut nodes {
@@ -215,7 +215,7 @@ pub fn sdk(bootstrap: &str) -> ::strandline_client::Client {
     builder.clock(Arc::new(wall_clock_ms)).seed(wall_clock_ms() as u64).build().unwrap()
 }
 
-/// Returns a client of one node, once the node answers and its cluster has `brokers` live brokers.
+/// Returns a client of one node, once the node responds and its cluster has `brokers` live brokers.
 pub async fn client(node: &Node, brokers: usize) -> StrandlineClient<Channel> {
     let until = Instant::now() + Duration::from_secs(30);
     loop {

@@ -5,12 +5,16 @@ use strandline_metadata::MetadataVersion;
 
 #[test]
 fn a_group_is_created_configured_copied_reset_and_deleted() {
-    let bed = Bed::new(3, 1, &[], &[ORDERED]);
+    let fixture = QueueFixture::new(3, 1, &[], &[ORDERED]);
     block_on(async {
-        let admin = bed.client.admin();
+        let admin = fixture.client.admin();
         assert_eq!(admin.list_group_configs().await.unwrap(), [("g".to_owned(), map(&[ORDERED]))].into());
         refused(admin.describe_queue("g").await, Reason::GroupNotFound, "group g");
-        refused(bed.configure(&[("share.ordering", "value")]).await, Reason::InvalidConfig, "share.ordering");
+        refused(
+            fixture.configure(&[("share.ordering", "value")]).await,
+            Reason::InvalidConfig,
+            "share.ordering",
+        );
         let earliest = ("share.auto.offset.reset", "earliest");
         admin.create_queue("g", map(&[("share.ordering", "none"), earliest])).await.unwrap();
         let set = admin.group_configs("g").await.unwrap().into_iter().filter(|config| !config.is_default);
@@ -19,25 +23,26 @@ fn a_group_is_created_configured_copied_reset_and_deleted() {
             map(&[ORDERED, earliest])
         );
 
-        bed.send(["a", "b", "c"].map(record)).await;
-        let held = bed.receive(2, SECOND).await;
-        bed.acknowledge(&held[0], Outcome::Release).await.unwrap();
-        bed.acknowledge(&held[1], Outcome::Accept).await.unwrap();
+        fixture.send(["a", "b", "c"].map(record)).await;
+        let held = fixture.receive(2, SECOND).await;
+        fixture.acknowledge(&held[0], Outcome::Release).await.unwrap();
+        fixture.acknowledge(&held[1], Outcome::Accept).await.unwrap();
         let garbage = [(first_partition(), "garbage".into())].into();
         refused(admin.import_queue("copy", garbage).await, Reason::InvalidRequest, "t-0");
         admin.import_queue("copy", admin.export_queue("g").await.unwrap()).await.unwrap();
-        let copied = bed.client.receive("t", "copy", ReceiveOptions::default().max_records(9)).await.unwrap();
+        let copied =
+            fixture.client.receive("t", "copy", ReceiveOptions::default().max_records(9)).await.unwrap();
         assert_eq!((values(&copied), copied[0].deliveries), (vec!["a", "c"], 2));
 
         admin.reset_queue("g", [(first_partition(), 1)].into()).await.unwrap();
         sleep(100 * MS).await;
-        assert_eq!(values(&bed.drain().await), ["b", "c"]);
+        assert_eq!(values(&fixture.drain().await), ["b", "c"]);
         admin.delete_queue_offsets("g", vec!["t".into()]).await.unwrap();
         sleep(2 * SECOND).await;
         assert_eq!(admin.describe_queue("g").await.unwrap().partitions, []);
         admin.delete_queue("g").await.unwrap();
         sleep(100 * MS).await;
-        refused(bed.acknowledge(&held[0], Outcome::Accept).await, Reason::StaleReceipt, "group g");
+        refused(fixture.acknowledge(&held[0], Outcome::Accept).await, Reason::StaleReceipt, "group g");
         let listed = admin.list_queues().await.unwrap();
         assert!(listed.len() == 1 && listed[0].group == "copy" && listed[0].topics == ["t"], "{listed:?}");
     });
@@ -45,20 +50,20 @@ fn a_group_is_created_configured_copied_reset_and_deleted() {
 
 #[test]
 fn opening_a_queue_fails_for_a_consumer_group_an_invalid_name_and_a_missing_topic() {
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        let admin = bed.client.admin();
+        let admin = fixture.client.admin();
         let commit = |group| admin.set_group_offsets(group, [(first_partition(), 0.into())].into());
         commit("consumers").await.unwrap();
         refused(
-            bed.client.queue("t", "consumers").await,
+            fixture.client.queue("t", "consumers").await,
             Reason::InconsistentGroupProtocol,
             "consumer group",
         );
-        refused(bed.client.queue("missing", "g").await, Reason::UnknownTopicOrPartition, "missing");
-        assert!(!bed.client.queue("t", "").await.unwrap_err().is_retriable());
+        refused(fixture.client.queue("missing", "g").await, Reason::UnknownTopicOrPartition, "missing");
+        assert!(!fixture.client.queue("t", "").await.unwrap_err().is_retriable());
         assert_eq!(admin.list_queues().await.unwrap(), []);
-        bed.queue().await;
+        fixture.queue().await;
         refused(commit("g").await, Reason::InconsistentGroupProtocol, "share group");
     });
 }
@@ -67,9 +72,9 @@ fn opening_a_queue_fails_for_a_consumer_group_an_invalid_name_and_a_missing_topi
 fn a_cluster_with_an_older_metadata_version_asks_for_the_upgrade() {
     let mut nodes = cluster(1, 62);
     nodes[0].metadata_version_max = MetadataVersion::V9;
-    let bed = Bed::on(nodes, 1, &[], &[]);
+    let fixture = QueueFixture::on(nodes, 1, &[], &[]);
     block_on(async {
-        refused(bed.client.queue("t", "g").await, Reason::Unsupported, "cluster upgrade");
-        refused(bed.configure(&[ORDERED]).await, Reason::Unsupported, "cluster upgrade");
+        refused(fixture.client.queue("t", "g").await, Reason::Unsupported, "cluster upgrade");
+        refused(fixture.configure(&[ORDERED]).await, Reason::Unsupported, "cluster upgrade");
     });
 }

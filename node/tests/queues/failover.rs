@@ -7,55 +7,57 @@ use strandline_effort::quick_or_whole;
 
 #[test]
 fn a_new_leader_knows_outcomes_counts_keys_and_times_and_takes_old_receipts() {
-    let mut bed = Bed::new(3, 1, &[DELAYS], &[ORDERED]);
+    let mut fixture = QueueFixture::new(3, 1, &[DELAYS], &[ORDERED]);
     block_on(async {
         let start = wall_clock_ms();
-        bed.send(["accepted", "released", "held", "late"].map(|value| record(value).key(value))).await;
-        bed.send([record("successor").key("released"), record("delayed").deliver_at_ms(start + 9000)]).await;
-        let old = bed.receive(10, SECOND).await;
-        bed.acknowledge(&old[0], Outcome::Accept).await.unwrap();
-        bed.acknowledge(&old[1], Outcome::ReleaseAfter(7 * SECOND)).await.unwrap();
-        bed.kill_leader().await;
-        bed.acknowledge_all(&[old[0].clone(), old[3].clone()], Outcome::Accept).await;
+        fixture.send(["accepted", "released", "held", "late"].map(|value| record(value).key(value))).await;
+        fixture
+            .send([record("successor").key("released"), record("delayed").deliver_at_ms(start + 9000)])
+            .await;
+        let old = fixture.receive(10, SECOND).await;
+        fixture.acknowledge(&old[0], Outcome::Accept).await.unwrap();
+        fixture.acknowledge(&old[1], Outcome::ReleaseAfter(7 * SECOND)).await.unwrap();
+        fixture.kill_leader().await;
+        fixture.acknowledge_all(&[old[0].clone(), old[3].clone()], Outcome::Accept).await;
         for (expected, deliveries, from) in
             [("held", 1, 0), ("released", 2, 7000), ("successor", 1, 7000), ("delayed", 1, 9000)]
         {
-            let records = bed.receive(10, 10 * SECOND).await;
+            let records = fixture.receive(10, 10 * SECOND).await;
             assert_eq!((values(&records), records[0].deliveries), (vec![expected], deliveries));
             let at = wall_clock_ms() - start;
             assert!((from..from + 1000).contains(&at), "{expected} at {at}");
-            bed.acknowledge_all(&records, Outcome::Accept).await;
+            fixture.acknowledge_all(&records, Outcome::Accept).await;
         }
-        assert_eq!(bed.describe().await.start_offset, 6);
+        assert_eq!(fixture.describe().await.start_offset, 6);
     });
 }
 
 #[test]
 fn a_lock_outlasts_a_reassignment_a_planned_stop_and_a_crash_and_ends_at_its_time() {
-    let mut bed = Bed::new(3, 1, &[], &[ORDERED]);
+    let mut fixture = QueueFixture::new(3, 1, &[], &[ORDERED]);
     let (leader, mut held) = block_on(async {
-        bed.send(["a1", "b1", "c1", "a2"].map(|value| record(value).key(&value[..1]))).await;
-        let leader = bed.leader().await;
-        let first = bed.one().await;
+        fixture.send(["a1", "b1", "c1", "a2"].map(|value| record(value).key(&value[..1]))).await;
+        let leader = fixture.leader().await;
+        let first = fixture.one().await;
         let replicas = |count: u64| (0..count).map(|n| (leader as u64 + n) % 3 + 1).collect::<Vec<_>>();
         for count in [2, 3] {
-            bed.client.admin().reassign(&first_partition(), replicas(count)).await.unwrap();
+            fixture.client.admin().reassign(&first_partition(), replicas(count)).await.unwrap();
             sleep(3 * SECOND).await;
         }
-        (leader, vec![first, bed.one().await])
+        (leader, vec![first, fixture.one().await])
     });
-    bed.nodes[leader].stop();
-    bed.nodes[leader].start();
+    fixture.nodes[leader].stop();
+    fixture.nodes[leader].start();
     block_on(async {
-        held.push(bed.one().await);
+        held.push(fixture.one().await);
         let taken = Instant::now();
         assert_eq!(values(&held), ["a1", "b1", "c1"]);
         sleep(3 * SECOND).await;
-        bed.kill_leader().await;
-        assert_eq!((bed.receive(9, 3 * SECOND).await, bed.status().await.locked), (vec![], 3));
-        bed.acknowledge_all(&held[..2], Outcome::Accept).await;
-        assert_eq!(values(&bed.drain().await), ["a2"]);
-        let again = bed.receive(9, 30 * SECOND).await;
+        fixture.kill_leader().await;
+        assert_eq!((fixture.receive(9, 3 * SECOND).await, fixture.status().await.locked), (vec![], 3));
+        fixture.acknowledge_all(&held[..2], Outcome::Accept).await;
+        assert_eq!(values(&fixture.drain().await), ["a2"]);
+        let again = fixture.receive(9, 30 * SECOND).await;
         assert_eq!((values(&again), again[0].deliveries), (vec!["c1"], 1));
         assert!((29_900..30_200).contains(&taken.elapsed().as_millis()), "{:?}", taken.elapsed());
     });
@@ -63,28 +65,28 @@ fn a_lock_outlasts_a_reassignment_a_planned_stop_and_a_crash_and_ends_at_its_tim
 
 #[test]
 fn a_new_leader_accepts_a_record_that_no_save_has_mentioned() {
-    let mut bed = Bed::new(3, 1, &[], &[]);
+    let mut fixture = QueueFixture::new(3, 1, &[], &[]);
     block_on(async {
-        bed.send(["a", "b", "c"].map(record)).await;
-        let old = bed.receive(3, SECOND).await;
-        bed.kill_leader().await;
-        bed.acknowledge(&old[1], Outcome::Accept).await.unwrap();
-        assert_eq!(values(&bed.drain().await), ["a", "c"]);
+        fixture.send(["a", "b", "c"].map(record)).await;
+        let old = fixture.receive(3, SECOND).await;
+        fixture.kill_leader().await;
+        fixture.acknowledge(&old[1], Outcome::Accept).await.unwrap();
+        assert_eq!(values(&fixture.drain().await), ["a", "c"]);
     });
 }
 
 #[test]
 fn a_waiting_worker_has_a_job_within_a_second_of_the_death_of_the_leader() {
     for victim in 0..3 {
-        let mut bed = Bed::new(3, 3, &[], &[]);
+        let mut fixture = QueueFixture::new(3, 3, &[], &[]);
         block_on(async {
-            let mut queue = bed.queue().await;
+            let mut queue = fixture.queue().await;
             sleep(SECOND).await;
-            bed.send((0..3).map(|n| record(n).partition(n))).await;
+            fixture.send((0..3).map(|n| record(n).partition(n))).await;
             // These locks are too young to be saved.
-            let _held = [bed.one().await, bed.one().await, bed.one().await];
+            let _held = [fixture.one().await, fixture.one().await, fixture.one().await];
             assert!(timeout(20 * MS, queue.next()).await.is_err());
-            bed.nodes[victim].kill();
+            fixture.nodes[victim].kill();
             let died = Instant::now();
             next(&mut queue).await.accept().await.unwrap();
             assert!(died.elapsed() < SECOND, "node {victim}: {:?}", died.elapsed());
@@ -96,14 +98,15 @@ fn a_waiting_worker_has_a_job_within_a_second_of_the_death_of_the_leader() {
 fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_election() {
     use strandline_wire::v1::MetadataRequest;
     for seed in 0..quick_or_whole(2, 4) {
-        let bed = Bed::on(cluster(3, seed), 1, &[], &[]);
+        let fixture = QueueFixture::on(cluster(3, seed), 1, &[], &[]);
         block_on(async {
-            bed.send(["held", "accepted"].map(record)).await;
-            let old = bed.receive(2, SECOND).await;
-            let leader = bed.leader().await;
-            let mut queue = builder(&bed.nodes).seed(seed).build().unwrap().queue("t", "g").await.unwrap();
-            let mut witness = client(&bed.nodes[(leader + 1) % 3], 3).await;
-            bed.nodes[leader].hang(60 * SECOND);
+            fixture.send(["held", "accepted"].map(record)).await;
+            let old = fixture.receive(2, SECOND).await;
+            let leader = fixture.leader().await;
+            let mut queue =
+                builder(&fixture.nodes).seed(seed).build().unwrap().queue("t", "g").await.unwrap();
+            let mut witness = client(&fixture.nodes[(leader + 1) % 3], 3).await;
+            fixture.nodes[leader].hang(60 * SECOND);
             let election = async {
                 loop {
                     let request = MetadataRequest { all_topics: true, ..Default::default() };
@@ -115,7 +118,7 @@ fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_elect
                 }
             };
             let (elected, job, accepted) =
-                tokio::join!(election, next(&mut queue), bed.acknowledge(&old[1], Outcome::Accept));
+                tokio::join!(election, next(&mut queue), fixture.acknowledge(&old[1], Outcome::Accept));
             accepted.unwrap();
             assert_eq!(value(job.record()), "held");
             assert!(elected.elapsed() < SECOND, "seed {seed}: {:?}", elected.elapsed());
@@ -125,13 +128,13 @@ fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_elect
 
 #[test]
 fn a_frozen_leader_does_not_hold_up_the_jobs_of_the_others() {
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        bed.send((0..90).map(|n| record(n).partition(n % 3))).await;
-        let mut queue = bed.queue().await;
+        fixture.send((0..90).map(|n| record(n).partition(n % 3))).await;
+        let mut queue = fixture.queue().await;
         let mut jobs = Vec::new();
         sleep(SECOND).await;
-        bed.nodes[bed.leader().await].hang(60 * SECOND);
+        fixture.nodes[fixture.leader().await].hang(60 * SECOND);
         let began = Instant::now();
         for _ in 0..60 {
             jobs.push(next(&mut queue).await);
@@ -142,37 +145,39 @@ fn a_frozen_leader_does_not_hold_up_the_jobs_of_the_others() {
 
 #[test]
 fn without_a_majority_an_accept_is_in_doubt_and_without_a_node_a_queue_does_not_look_empty() {
-    let mut bed = Bed::new(3, 1, &[], &[]);
-    let leader = block_on(bed.leader());
-    bed.client = builder(&bed.nodes).operation_timeout(7 * SECOND).build().unwrap();
+    let mut fixture = QueueFixture::new(3, 1, &[], &[]);
+    let leader = block_on(fixture.leader());
+    fixture.client = builder(&fixture.nodes).operation_timeout(7 * SECOND).build().unwrap();
     let old = block_on(async {
-        bed.send(["accepted", "in doubt", "held"].map(record)).await;
-        let old = bed.receive(3, SECOND).await;
-        bed.acknowledge(&old[0], Outcome::Accept).await.unwrap();
-        (1..3).for_each(|n| bed.nodes[(leader + n) % 3].power_loss());
+        fixture.send(["accepted", "in doubt", "held"].map(record)).await;
+        let old = fixture.receive(3, SECOND).await;
+        fixture.acknowledge(&old[0], Outcome::Accept).await.unwrap();
+        (1..3).for_each(|n| fixture.nodes[(leader + n) % 3].power_loss());
         for _ in 0..2 {
-            let error = bed.acknowledge(&old[1], Outcome::Accept).await.unwrap_err();
+            let error = fixture.acknowledge(&old[1], Outcome::Accept).await.unwrap_err();
             assert!(error.may_have_happened() && error.is_retriable(), "{error:?}");
         }
-        bed.nodes[leader].power_loss();
-        assert!(bed.client.receive("t", "g", ReceiveOptions::default()).await.unwrap_err().is_retriable());
+        fixture.nodes[leader].power_loss();
+        assert!(
+            fixture.client.receive("t", "g", ReceiveOptions::default()).await.unwrap_err().is_retriable()
+        );
         old
     });
-    bed.nodes.iter_mut().for_each(Node::start);
+    fixture.nodes.iter_mut().for_each(Node::start);
     block_on(async {
-        bed.acknowledge(&old[1], Outcome::Accept).await.unwrap();
-        assert_eq!(values(&bed.drain().await), ["held"]);
+        fixture.acknowledge(&old[1], Outcome::Accept).await.unwrap();
+        assert_eq!(values(&fixture.drain().await), ["held"]);
     });
 }
 
 #[test]
 fn keys_keep_their_order_while_workers_fail_and_leaders_move() {
-    let bed = Bed::new(3, 3, &[], &[ORDERED, ("share.retry.backoff.ms", "20")]);
+    let fixture = QueueFixture::new(3, 3, &[], &[ORDERED, ("share.retry.backoff.ms", "20")]);
     block_on(async {
-        bed.send((0..400).map(|n| record(n / 10).key((n % 10).to_string()))).await;
+        fixture.send((0..400).map(|n| record(n / 10).key((n % 10).to_string()))).await;
         let seen = RefCell::new(BTreeMap::<_, Vec<u32>>::new());
         let workers = join_all((0..8).map(async |_| {
-            let mut queue = bed.queue().await;
+            let mut queue = fixture.queue().await;
             while let Ok(job) = timeout(2 * SECOND, queue.next()).await {
                 let job = job.unwrap().unwrap();
                 let number = value(job.record()).parse().unwrap();
@@ -188,8 +193,8 @@ fn keys_keep_their_order_while_workers_fail_and_leaders_move() {
         let moves = async {
             for _ in 0..8 {
                 sleep(100 * MS).await;
-                let to = (bed.leader().await as u64 + 1) % 3 + 1;
-                bed.client.admin().move_leadership(&first_partition(), Some(to)).await.unwrap();
+                let to = (fixture.leader().await as u64 + 1) % 3 + 1;
+                fixture.client.admin().move_leadership(&first_partition(), Some(to)).await.unwrap();
             }
         };
         tokio::join!(workers, moves);
@@ -203,46 +208,50 @@ fn keys_keep_their_order_while_workers_fail_and_leaders_move() {
 
 #[test]
 fn after_an_unclean_election_new_records_are_delivered_at_the_offsets_of_lost_ones() {
-    let mut bed =
-        Bed::new(3, 1, &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")], &[]);
-    let leader = block_on(bed.leader());
-    let admin = bed.client.admin();
+    let mut fixture = QueueFixture::new(
+        3,
+        1,
+        &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")],
+        &[],
+    );
+    let leader = block_on(fixture.leader());
+    let admin = fixture.client.admin();
     let follower = (leader + 1) % 3;
     let lost = block_on(async {
         admin.reassign(&first_partition(), vec![leader as u64 + 1, follower as u64 + 1]).await.unwrap();
-        bed.send([record("kept")]).await;
-        assert_eq!(values(&bed.drain().await), ["kept"]);
-        bed.nodes[follower].kill();
-        bed.send(["lost1", "lost2"].map(record)).await;
-        let lost = bed.receive(2, SECOND).await;
-        bed.acknowledge(&lost[0], Outcome::Accept).await.unwrap();
-        bed.nodes[leader].kill();
+        fixture.send([record("kept")]).await;
+        assert_eq!(values(&fixture.drain().await), ["kept"]);
+        fixture.nodes[follower].kill();
+        fixture.send(["lost1", "lost2"].map(record)).await;
+        let lost = fixture.receive(2, SECOND).await;
+        fixture.acknowledge(&lost[0], Outcome::Accept).await.unwrap();
+        fixture.nodes[leader].kill();
         lost
     });
-    bed.nodes[follower].start();
+    fixture.nodes[follower].start();
     block_on(async {
-        bed.send(["new1", "new2", "new3"].map(record)).await;
-        refused(bed.acknowledge(&lost[1], Outcome::Accept).await, Reason::StaleReceipt, "unclean");
-        assert_eq!(values(&bed.drain().await), ["new1", "new2", "new3"]);
+        fixture.send(["new1", "new2", "new3"].map(record)).await;
+        refused(fixture.acknowledge(&lost[1], Outcome::Accept).await, Reason::StaleReceipt, "unclean");
+        assert_eq!(values(&fixture.drain().await), ["new1", "new2", "new3"]);
     });
 }
 
 /// Kills all nodes after a quiet time. Returns the time from their start until a record comes that is due.
 fn wait_after_a_restart(nodes: u64, quiet: Duration, down: Duration) -> Duration {
-    let mut bed = Bed::new(nodes, 1, &[DELAYS], &[]);
+    let mut fixture = QueueFixture::new(nodes, 1, &[DELAYS], &[]);
     block_on(async {
-        bed.send([record("a").deliver_at_ms(wall_clock_ms() + quiet.as_millis() as i64 + 2000)]).await;
-        assert_eq!(bed.receive(1, SECOND).await, []);
+        fixture.send([record("a").deliver_at_ms(wall_clock_ms() + quiet.as_millis() as i64 + 2000)]).await;
+        assert_eq!(fixture.receive(1, SECOND).await, []);
         sleep(quiet).await;
-        bed.nodes.iter_mut().for_each(Node::kill);
+        fixture.nodes.iter_mut().for_each(Node::kill);
     });
-    for node in &mut bed.nodes {
+    for node in &mut fixture.nodes {
         node.clock_ahead_ms = down.as_millis() as i64;
         node.start();
     }
     block_on(async {
         let started = Instant::now();
-        let mut queue = bed.queue().await;
+        let mut queue = fixture.queue().await;
         timeout(90 * SECOND, queue.next()).await.unwrap().unwrap().unwrap().accept().await.unwrap();
         started.elapsed()
     })

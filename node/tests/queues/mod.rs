@@ -29,7 +29,7 @@ const DELAYS: (&str, &str) = ("delivery.delay.max.ms", "3600000");
 
 type Configs<'a> = &'a [(&'a str, &'a str)];
 
-struct Bed {
+struct QueueFixture {
     nodes: Vec<Node>,
     client: Client,
 }
@@ -44,29 +44,29 @@ fn builder(nodes: &[Node]) -> ClientBuilder {
         .seed(62)
 }
 
-impl Bed {
+impl QueueFixture {
     /// Starts a cluster with the topic, and gives the group settings without creating it.
-    fn new(nodes: u64, partitions: i32, topic: Configs, group: Configs) -> Bed {
-        Bed::on(cluster(nodes, 62), partitions, topic, group)
+    fn new(nodes: u64, partitions: i32, topic: Configs, group: Configs) -> QueueFixture {
+        QueueFixture::on(cluster(nodes, 62), partitions, topic, group)
     }
 
-    fn on(mut nodes: Vec<Node>, partitions: i32, topic: Configs, group: Configs) -> Bed {
+    fn on(mut nodes: Vec<Node>, partitions: i32, topic: Configs, group: Configs) -> QueueFixture {
         for node in &mut nodes {
             node.config.log_retention_check_interval = 200 * MS;
             node.config.log_cleaner_backoff = 200 * MS;
             node.start();
         }
-        let bed = Bed { client: builder(&nodes).build().unwrap(), nodes };
+        let fixture = QueueFixture { client: builder(&nodes).build().unwrap(), nodes };
         block_on(async {
-            for node in &bed.nodes {
-                client(node, bed.nodes.len()).await;
+            for node in &fixture.nodes {
+                client(node, fixture.nodes.len()).await;
             }
-            bed.create("t", partitions, topic).await;
+            fixture.create("t", partitions, topic).await;
             if !group.is_empty() {
-                bed.configure(group).await.unwrap();
+                fixture.configure(group).await.unwrap();
             }
         });
-        bed
+        fixture
     }
 
     async fn create(&self, name: &str, partitions: i32, configs: Configs<'_>) {

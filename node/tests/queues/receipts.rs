@@ -6,82 +6,82 @@ use strandline_client::queue::Receipt;
 
 #[test]
 fn the_text_of_a_receipt_works_in_another_client_and_only_for_its_queue() {
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let text = bed.receive(1, Duration::ZERO).await[0].receipt.to_string();
+        fixture.send([record("a")]).await;
+        let text = fixture.receive(1, Duration::ZERO).await[0].receipt.to_string();
         for at in 0..text.len() {
             let other = if &text[at..=at] == "A" { "B" } else { "A" };
             for wrong in [text[..at].to_owned(), [&text[..at], other, &text[at + 1..]].concat()] {
                 refused(wrong.parse::<Receipt>(), Reason::InvalidReceipt, "malformed");
             }
         }
-        let other = builder(&bed.nodes).build().unwrap();
+        let other = builder(&fixture.nodes).build().unwrap();
         let accept = async |topic: &str, group: &str| {
             other.acknowledge(topic, group, vec![(text.parse().unwrap(), Outcome::Accept)]).await.remove(0)
         };
         refused(accept("t", "h").await, Reason::InvalidReceipt, "group h");
         refused(accept("u", "g").await, Reason::InvalidReceipt, "topic u");
         accept("t", "g").await.unwrap();
-        assert_eq!(bed.describe().await.start_offset, 1);
+        assert_eq!(fixture.describe().await.start_offset, 1);
 
-        bed.client.admin().delete_topic("t").await.unwrap();
-        bed.create("t", 1, &[]).await;
-        bed.send([record("b")]).await;
+        fixture.client.admin().delete_topic("t").await.unwrap();
+        fixture.create("t", 1, &[]).await;
+        fixture.send([record("b")]).await;
         refused(accept("t", "g").await, Reason::StaleReceipt, "deleted topic");
-        assert_eq!(values(&bed.drain().await), ["b"]);
+        assert_eq!(values(&fixture.drain().await), ["b"]);
     });
 }
 
 #[test]
 fn a_late_accept_or_renewal_counts_unless_another_worker_holds_the_record() {
-    let bed = Bed::new(1, 1, &[], &[SHORT_LOCKS]);
+    let fixture = QueueFixture::new(1, 1, &[], &[SHORT_LOCKS]);
     block_on(async {
-        bed.send(["taken", "accepted", "renewed"].map(record)).await;
-        let late = bed.receive(3, SECOND).await;
+        fixture.send(["taken", "accepted", "renewed"].map(record)).await;
+        let late = fixture.receive(3, SECOND).await;
         sleep(1500 * MS).await;
-        let taken = bed.one().await;
+        let taken = fixture.one().await;
         assert_eq!((value(&taken.record), taken.deliveries), ("taken", 2));
         let receipts = late.iter().map(|locked| locked.receipt.clone());
         let outcomes = receipts.zip([Outcome::Accept, Outcome::Accept, Outcome::Renew]).collect();
-        let mut results = bed.client.acknowledge("t", "g", outcomes).await;
+        let mut results = fixture.client.acknowledge("t", "g", outcomes).await;
         assert!(!refused(results.remove(0), Reason::StaleReceipt, "another worker").is_retriable());
         results.into_iter().for_each(Result::unwrap);
         for outcome in [Outcome::Release, Outcome::Renew, Outcome::Return, Outcome::Reject("no".into())] {
-            refused(bed.acknowledge(&late[0], outcome).await, Reason::StaleReceipt, "another worker");
+            refused(fixture.acknowledge(&late[0], outcome).await, Reason::StaleReceipt, "another worker");
         }
-        assert_eq!(bed.receive(3, 500 * MS).await, []);
-        bed.acknowledge(&taken, Outcome::Accept).await.unwrap();
-        bed.acknowledge_all(&late, Outcome::Accept).await;
-        assert_eq!((bed.drain().await, bed.describe().await.start_offset), (vec![], 3));
+        assert_eq!(fixture.receive(3, 500 * MS).await, []);
+        fixture.acknowledge(&taken, Outcome::Accept).await.unwrap();
+        fixture.acknowledge_all(&late, Outcome::Accept).await;
+        assert_eq!((fixture.drain().await, fixture.describe().await.start_offset), (vec![], 3));
     });
 }
 
 #[test]
 fn a_repeated_outcome_changes_nothing() {
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let first = bed.one().await;
+        fixture.send([record("a")]).await;
+        let first = fixture.one().await;
         for _ in 0..6 {
-            bed.acknowledge(&first, Outcome::Release).await.unwrap();
+            fixture.acknowledge(&first, Outcome::Release).await.unwrap();
         }
-        refused(bed.acknowledge(&first, Outcome::Renew).await, Reason::StaleReceipt, "lock has ended");
-        let second = bed.one().await;
+        refused(fixture.acknowledge(&first, Outcome::Renew).await, Reason::StaleReceipt, "lock has ended");
+        let second = fixture.one().await;
         assert_eq!(second.deliveries, 2);
-        bed.acknowledge_all(&[second.clone(), second.clone()], Outcome::Accept).await;
-        bed.acknowledge(&second, Outcome::Accept).await.unwrap();
-        refused(bed.acknowledge(&second, Outcome::Renew).await, Reason::StaleReceipt, "finished");
-        assert_eq!(bed.drain().await, []);
+        fixture.acknowledge_all(&[second.clone(), second.clone()], Outcome::Accept).await;
+        fixture.acknowledge(&second, Outcome::Accept).await.unwrap();
+        refused(fixture.acknowledge(&second, Outcome::Renew).await, Reason::StaleReceipt, "finished");
+        assert_eq!(fixture.drain().await, []);
     });
 }
 
 #[test]
 fn a_receiver_chooses_the_duration_of_its_locks() {
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let receive = |lock| bed.client.receive("t", "g", ReceiveOptions::default().lock(lock));
+        fixture.send([record("a")]).await;
+        let receive = |lock| fixture.client.receive("t", "g", ReceiveOptions::default().lock(lock));
         for lock in [Duration::ZERO, 999 * MS, Duration::MAX] {
             refused(receive(lock).await, Reason::InvalidRequest, "lock");
         }
@@ -89,17 +89,18 @@ fn a_receiver_chooses_the_duration_of_its_locks() {
         assert_eq!(locked.lock, 2 * SECOND);
         sleep(SECOND).await;
         let renewed = Instant::now();
-        bed.acknowledge(&locked, Outcome::Renew).await.unwrap();
-        assert_eq!(bed.one().await.lock, 30 * SECOND);
+        fixture.acknowledge(&locked, Outcome::Renew).await.unwrap();
+        assert_eq!(fixture.one().await.lock, 30 * SECOND);
         assert!((2000..2100).contains(&renewed.elapsed().as_millis()), "{:?}", renewed.elapsed());
     });
 }
 
 #[test]
 fn any_part_of_a_compressed_batch_arrives_as_consumers_see_it() {
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        let producer = bed.client.producer().compression(Compression::Zstd).linger(SECOND).build().unwrap();
+        let producer =
+            fixture.client.producer().compression(Compression::Zstd).linger(SECOND).build().unwrap();
         for n in 0..100 {
             let record = if n % 7 == 0 { Record::to("t") } else { record(n).key("k").header("h", "v") };
             drop(producer.send(record.timestamp_ms(wall_clock_ms() - n)).await.unwrap());
@@ -107,20 +108,21 @@ fn any_part_of_a_compressed_batch_arrives_as_consumers_see_it() {
         producer.close().await.unwrap();
         let mut received = Vec::new();
         for count in [1, 10, 60, 28, 1] {
-            received.extend(bed.receive(count, SECOND).await.into_iter().map(|locked| locked.record));
+            received.extend(fixture.receive(count, SECOND).await.into_iter().map(|locked| locked.record));
         }
-        assert_eq!((received.len(), received), (100, bed.read("t").await));
+        assert_eq!((received.len(), received), (100, fixture.read("t").await));
     });
 }
 
 #[test]
 fn requests_that_the_sdk_would_not_send_are_refused_and_finish_nothing() {
     use strandline_wire::v1::{self, ErrorCode, queues_client::QueuesClient};
-    let bed = Bed::new(1, 1, &[], &[SHORT_LOCKS]);
+    let fixture = QueueFixture::new(1, 1, &[], &[SHORT_LOCKS]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let topic_id = bytes::Bytes::copy_from_slice(bed.client.known_topic("t").unwrap().id.0.as_bytes());
-        let mut stub = QueuesClient::new(crate::common::channel(&bed.nodes[0].grpc()));
+        fixture.send([record("a")]).await;
+        let topic_id =
+            bytes::Bytes::copy_from_slice(fixture.client.known_topic("t").unwrap().id.0.as_bytes());
+        let mut stub = QueuesClient::new(crate::common::channel(&fixture.nodes[0].grpc()));
         let silent = stub.receive(futures::stream::pending()).await;
         assert_eq!(silent.unwrap_err().code(), tonic::Code::InvalidArgument);
         let request = v1::ReceiveRequest {
@@ -160,7 +162,7 @@ fn requests_that_the_sdk_would_not_send_are_refused_and_finish_nothing() {
                 "{receipt:?} {outcome}"
             );
         }
-        bed.send([record("b")]).await;
-        assert_eq!(values(&bed.drain().await), ["b", "a"]);
+        fixture.send([record("b")]).await;
+        assert_eq!(values(&fixture.drain().await), ["b", "a"]);
     });
 }

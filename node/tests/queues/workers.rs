@@ -6,13 +6,13 @@ use std::cell::RefCell;
 
 #[test]
 fn a_hundred_workers_get_each_record_once() {
-    let bed = Bed::new(3, 6, &[], &[]);
+    let fixture = QueueFixture::new(3, 6, &[], &[]);
     block_on(async {
-        bed.send((0..1200).map(|n| record(n).partition(n % 6))).await;
+        fixture.send((0..1200).map(|n| record(n).partition(n % 6))).await;
         let done = RefCell::new(BTreeMap::new());
         let began = Instant::now();
         let shares = join_all((0..100).map(async |_| {
-            let mut queue = bed.queue().await;
+            let mut queue = fixture.queue().await;
             let mut share = 0;
             while let Ok(job) = timeout(SECOND, queue.next()).await {
                 let job = job.unwrap().unwrap();
@@ -29,17 +29,17 @@ fn a_hundred_workers_get_each_record_once() {
         assert!(shares.iter().all(|share| *share >= 3), "{shares:?}");
         let took = done.take().into_values().max().unwrap();
         assert!(took < 400 * MS, "acknowledgements share their saves: {took:?}");
-        let described = bed.client.admin().describe_queue("g").await.unwrap();
+        let described = fixture.client.admin().describe_queue("g").await.unwrap();
         assert_eq!(described.partitions.iter().map(|p| p.start_offset).collect::<Vec<_>>(), [200; 6]);
     });
 }
 
 #[test]
 fn a_waiting_worker_has_a_record_of_any_leader_as_soon_as_its_producer_has_the_response() {
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        let mut queue = bed.queue().await;
-        let producer = bed.client.producer().build().unwrap();
+        let mut queue = fixture.queue().await;
+        let producer = fixture.client.producer().build().unwrap();
         for n in 0..12 {
             let send = async {
                 sleep(n * 20 * MS).await;
@@ -56,10 +56,10 @@ fn a_waiting_worker_has_a_record_of_any_leader_as_soon_as_its_producer_has_the_r
 
 #[test]
 fn a_backlog_costs_one_round_trip_for_each_job_and_all_partitions_take_turns() {
-    let bed = Bed::new(3, 6, &[], &[]);
+    let fixture = QueueFixture::new(3, 6, &[], &[]);
     block_on(async {
-        bed.send((0..600).map(|n| record(n).partition(n % 6))).await;
-        let mut queue = bed.queue().await;
+        fixture.send((0..600).map(|n| record(n).partition(n % 6))).await;
+        let mut queue = fixture.queue().await;
         let mut jobs = Vec::new();
         sleep(SECOND).await;
         let began = Instant::now();
@@ -67,7 +67,7 @@ fn a_backlog_costs_one_round_trip_for_each_job_and_all_partitions_take_turns() {
             jobs.push(next(&mut queue).await);
         }
         assert!(began.elapsed() <= 70 * MS, "{:?}", began.elapsed());
-        let described = bed.client.admin().describe_queue("g").await.unwrap();
+        let described = fixture.client.admin().describe_queue("g").await.unwrap();
         let locked: Vec<_> = described.partitions.into_iter().map(|p| p.status.unwrap().locked).collect();
         assert!(locked.iter().sum::<u64>() == 60 && locked.iter().all(|count| *count >= 3), "{locked:?}");
         assert_eq!(queue.next_batch(25).await.unwrap().len(), 25);
@@ -76,15 +76,16 @@ fn a_backlog_costs_one_round_trip_for_each_job_and_all_partitions_take_turns() {
 
 #[test]
 fn records_of_several_leaders_at_once_leave_no_surplus_locked() {
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        let mut queue = bed.queue().await;
+        let mut queue = fixture.queue().await;
         for _ in 0..5 {
-            let (job, ()) = tokio::join!(next(&mut queue), bed.send((0..3).map(|n| record(n).partition(n))));
+            let (job, ()) =
+                tokio::join!(next(&mut queue), fixture.send((0..3).map(|n| record(n).partition(n))));
             let began = Instant::now();
-            let others = [bed.one().await, bed.one().await];
+            let others = [fixture.one().await, fixture.one().await];
             assert!(began.elapsed() < 20 * MS && others.iter().all(|locked| locked.deliveries == 1));
-            bed.acknowledge_all(&others, Outcome::Accept).await;
+            fixture.acknowledge_all(&others, Outcome::Accept).await;
             job.accept().await.unwrap();
         }
     });
@@ -92,49 +93,49 @@ fn records_of_several_leaders_at_once_leave_no_surplus_locked() {
 
 #[test]
 fn a_job_keeps_its_lock_until_it_is_dropped() {
-    let bed = Bed::new(1, 1, &[], &[SHORT_LOCKS]);
+    let fixture = QueueFixture::new(1, 1, &[], &[SHORT_LOCKS]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let mut queue = bed.queue().await;
+        fixture.send([record("a")]).await;
+        let mut queue = fixture.queue().await;
         let job = next(&mut queue).await;
-        assert_eq!(bed.receive(1, 6 * SECOND).await, []);
+        assert_eq!(fixture.receive(1, 6 * SECOND).await, []);
         drop(job);
         queue.close().await;
         assert!(queue.next().await.unwrap().is_none());
-        assert_eq!(bed.receive(1, Duration::ZERO).await[0].deliveries, 2);
+        assert_eq!(fixture.receive(1, Duration::ZERO).await[0].deliveries, 2);
     });
 }
 
 #[test]
 fn a_job_learns_that_its_lock_is_lost() {
-    let bed = Bed::new(1, 1, &[], &[SHORT_LOCKS]);
+    let fixture = QueueFixture::new(1, 1, &[], &[SHORT_LOCKS]);
     block_on(async {
-        bed.send([record("a")]).await;
-        let job = next(&mut bed.queue().await).await;
+        fixture.send([record("a")]).await;
+        let job = next(&mut fixture.queue().await).await;
         assert!(timeout(2 * SECOND, job.lock_lost()).await.is_err());
-        bed.client.admin().reset_queue("g", [(first_partition(), 0)].into()).await.unwrap();
+        fixture.client.admin().reset_queue("g", [(first_partition(), 0)].into()).await.unwrap();
         assert_eq!(timeout(SECOND, job.lock_lost()).await.unwrap().reason(), Some(Reason::StaleReceipt));
         refused(job.accept().await, Reason::StaleReceipt, "reset");
-        assert_eq!(bed.one().await.deliveries, 1);
+        assert_eq!(fixture.one().await.deliveries, 1);
     });
 }
 
 #[test]
 fn cancelled_calls_lose_no_record_and_count_no_delivery() {
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        let mut queue = bed.queue().await;
+        let mut queue = fixture.queue().await;
         assert!(timeout(50 * MS, queue.next()).await.is_err());
-        bed.send([record("for another worker")]).await;
-        let records = bed.receive(1, 500 * MS).await;
+        fixture.send([record("for another worker")]).await;
+        let records = fixture.receive(1, 500 * MS).await;
         assert_eq!(records[0].deliveries, 1);
-        bed.acknowledge_all(&records, Outcome::Accept).await;
+        fixture.acknowledge_all(&records, Outcome::Accept).await;
 
-        bed.send((0..30).map(|n| record(n).partition(n % 3))).await;
+        fixture.send((0..30).map(|n| record(n).partition(n % 3))).await;
         let mut count = 0;
         for _ in 0..300 {
             let options = ReceiveOptions::default().max_wait(SECOND);
-            assert!(futures::poll!(Box::pin(bed.client.receive("t", "g", options))).is_pending());
+            assert!(futures::poll!(Box::pin(fixture.client.receive("t", "g", options))).is_pending());
             sleep(3 * MS).await;
             if let std::task::Poll::Ready(job) = futures::poll!(Box::pin(queue.next())) {
                 let job = job.unwrap().unwrap();
@@ -145,22 +146,22 @@ fn cancelled_calls_lose_no_record_and_count_no_delivery() {
         }
         assert_eq!(count, 30);
         queue.close().await;
-        let described = bed.client.admin().describe_queue("g").await.unwrap();
+        let described = fixture.client.admin().describe_queue("g").await.unwrap();
         assert_eq!(described.partitions.iter().map(|p| p.start_offset).sum::<i64>(), 31);
     });
 }
 
 #[test]
 fn a_waiting_worker_sees_added_partitions_and_the_deletion_of_its_topic() {
-    let bed = Bed::new(3, 1, &[], &[("share.auto.offset.reset", "latest")]);
+    let fixture = QueueFixture::new(3, 1, &[], &[("share.auto.offset.reset", "latest")]);
     block_on(async {
-        bed.send([record("before the group")]).await;
-        let mut queue = builder(&bed.nodes).build().unwrap().queue("t", "g").await.unwrap();
-        let admin = bed.client.admin();
+        fixture.send([record("before the group")]).await;
+        let mut queue = builder(&fixture.nodes).build().unwrap().queue("t", "g").await.unwrap();
+        let admin = fixture.client.admin();
         let began = Instant::now();
         let (job, ()) = tokio::join!(next(&mut queue), async {
             admin.add_partitions("t", 4).await.unwrap();
-            bed.send([record("added").partition(3)]).await;
+            fixture.send([record("added").partition(3)]).await;
         });
         assert!(value(job.record()) == "added" && began.elapsed() < SECOND);
         let (ended, deleted) = tokio::join!(timeout(5 * SECOND, queue.next()), admin.delete_topic("t"));
@@ -172,18 +173,18 @@ fn a_waiting_worker_sees_added_partitions_and_the_deletion_of_its_topic() {
 
 #[test]
 fn a_wait_ends_in_time_and_waiting_alone_locks_nothing() {
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        bed.queue().await;
+        fixture.queue().await;
         for wait in [Duration::ZERO, 300 * MS, 9 * SECOND] {
             let began = Instant::now();
-            assert_eq!(bed.receive(1, wait).await, []);
+            assert_eq!(fixture.receive(1, wait).await, []);
             // Nodes round a wait up by at most a tenth.
             assert!((wait..wait + wait / 10 + 10 * MS).contains(&began.elapsed()), "{:?}", began.elapsed());
         }
-        let (records, ()) = tokio::join!(bed.receive(0, Duration::MAX), bed.send([record("a")]));
+        let (records, ()) = tokio::join!(fixture.receive(0, Duration::MAX), fixture.send([record("a")]));
         assert_eq!(records, []);
-        assert_eq!(bed.receive(1, Duration::ZERO).await[0].deliveries, 1);
+        assert_eq!(fixture.receive(1, Duration::ZERO).await[0].deliveries, 1);
     });
 }
 
@@ -191,18 +192,18 @@ fn a_wait_ends_in_time_and_waiting_alone_locks_nothing() {
 fn closing_the_stream_of_a_waiting_request_ends_it_at_once_and_without_an_error() {
     use futures::{StreamExt, stream};
     use strandline_wire::v1::{ReceiveRequest, queues_client::QueuesClient};
-    let bed = Bed::new(1, 1, &[], &[]);
+    let fixture = QueueFixture::new(1, 1, &[], &[]);
     block_on(async {
-        bed.queue().await;
+        fixture.queue().await;
         let request = ReceiveRequest {
             group: "g".into(),
-            topic_id: bed.client.known_topic("t").unwrap().id.0.as_bytes().to_vec().into(),
+            topic_id: fixture.client.known_topic("t").unwrap().id.0.as_bytes().to_vec().into(),
             partitions: vec![0],
             max_records: 1,
             max_wait_ms: 20_000,
             ..Default::default()
         };
-        let mut stub = QueuesClient::new(crate::common::channel(&bed.nodes[0].grpc()));
+        let mut stub = QueuesClient::new(crate::common::channel(&fixture.nodes[0].grpc()));
         let began = Instant::now();
         let requests = stream::iter([request]).chain(stream::pending()).take_until(sleep(SECOND));
         let responses = stub.receive(requests).await.unwrap().into_inner();
@@ -228,14 +229,14 @@ fn a_worker_asks_one_leader_at_a_time_also_if_all_are_slow() {
         });
         Ok(Box::new(near))
     }
-    let bed = Bed::new(3, 3, &[], &[]);
+    let fixture = QueueFixture::new(3, 3, &[], &[]);
     block_on(async {
-        bed.send((0..30).map(|n| record(n).partition(n % 3))).await;
-        let slow = builder(&bed.nodes).connector(Arc::new(|address| Box::pin(connect_slowly(address))));
+        fixture.send((0..30).map(|n| record(n).partition(n % 3))).await;
+        let slow = builder(&fixture.nodes).connector(Arc::new(|address| Box::pin(connect_slowly(address))));
         let mut queue = slow.build().unwrap().queue("t", "g").await.unwrap();
         sleep(2 * SECOND).await;
         let _job = next(&mut queue).await;
-        let described = bed.client.admin().describe_queue("g").await.unwrap();
+        let described = fixture.client.admin().describe_queue("g").await.unwrap();
         assert_eq!(described.partitions.into_iter().map(|p| p.status.unwrap().locked).sum::<u64>(), 1);
     });
 }

@@ -1,4 +1,4 @@
-//! Three nodes: what one has answered, the others know.
+//! Three nodes: a change that one has acknowledged is visible on the others.
 
 use super::*;
 use futures::future::join_all;
@@ -28,7 +28,7 @@ fn all_nodes_agree_on_concurrent_registrations_and_a_lone_node_still_serves_know
             assert_eq!(at(turn + 1).find("", By::Id(entry.id)).await, Ok(entry.version));
             assert_eq!(at(turn + 2).find("s", By::Version(-1)).await, Ok(entry.version));
         }
-        // A node that has not heard of a deletion yet must not answer with the deleted version.
+        // A node that has not heard of a deletion yet must not respond with the deleted version.
         for turn in 0..6 {
             let entry = register(at(turn + 1), "again", record("a")).await.unwrap();
             assert_eq!(entry.version, turn as i32 + 1);

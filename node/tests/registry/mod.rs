@@ -1,8 +1,8 @@
 //! The schema registry through its gRPC service. Results have the registry's code as their error.
 
 mod cluster;
+mod permissions;
 mod requests;
-mod rights;
 
 use crate::common::{self, Node};
 use base64::Engine;
@@ -69,7 +69,7 @@ impl Client {
         Client { channel, authorization: None, behind: None }
     }
 
-    /// A client of a node, once a majority answers it.
+    /// A client of a node, once a majority responds to it.
     async fn ready(node: &Node, brokers: usize) -> Self {
         common::client(node, brokers).await;
         let client = Client::of(node);

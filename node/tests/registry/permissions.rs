@@ -1,4 +1,4 @@
-//! Rights on subjects: by their own rules, by topics, and behind a gateway.
+//! Permissions on subjects: by their own rules, by topics, and behind a gateway.
 
 use super::*;
 use crate::secured::{ADMIN, admin, on_a_secured_node, set_password};
@@ -133,7 +133,7 @@ fn each_rule_allows_its_requests_and_no_others() {
             let alias =
                 Change::SetSettings(RegistrySettings { alias: Some("base".into()), ..Default::default() });
             let own = on_subject(AclOperation::All);
-            let on_base = |right| (Allow, right, AclResource::Subject, "base");
+            let on_base = |operation| (Allow, operation, AclResource::Subject, "base");
             for (rules, expected) in [
                 (vec![own], Err(40301)),
                 (vec![own, on_base(Describe)], Err(40301)),
@@ -177,7 +177,7 @@ fn each_rule_allows_its_requests_and_no_others() {
 }
 
 #[test]
-fn the_key_decides_what_follows_from_the_right_to_write_to_a_topic() {
+fn the_key_decides_what_follows_from_the_permission_to_write_to_a_topic() {
     for (rights, expected) in [(TopicRights::Read, "read"), (TopicRights::None, "")] {
         with_schemas(
             |config| config.registry_topic_rights = rights,

@@ -2,7 +2,7 @@
 //! seed.
 #![allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer are in files")]
 
-use crate::common::strangers::connection;
+use crate::common::fuzz_client::connection;
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
     let folder = format!("fuzz/corpus/{target}");
@@ -12,7 +12,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_fuzzing_corpus_of_connections_is_answered_or_closed() {
+fn the_fuzzing_corpus_of_connections_is_served_or_closed() {
     let seeds = corpus("kafka_connection");
     assert!(!seeds.is_empty());
     seeds.iter().for_each(|seed| connection(seed));
@@ -20,7 +20,7 @@ fn the_fuzzing_corpus_of_connections_is_answered_or_closed() {
 
 /// Sends the corpus of the decoders as a client would.
 #[test]
-fn the_fuzzing_corpus_of_requests_is_answered_or_closed() {
+fn the_fuzzing_corpus_of_requests_is_served_or_closed() {
     let seeds = corpus("kafka_request");
     assert!(!seeds.is_empty());
     for seed in seeds {
@@ -30,7 +30,7 @@ fn the_fuzzing_corpus_of_requests_is_answered_or_closed() {
 }
 
 #[test]
-fn mutated_connections_are_answered_or_closed() {
+fn mutated_connections_are_served_or_closed() {
     // xorshift64, which gives the same bytes in every run.
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
     let mut draw = |below: usize| {

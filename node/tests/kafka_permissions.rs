@@ -1,4 +1,4 @@
-//! Every request of the Kafka listener, once without rights and once with them.
+//! Every request of the Kafka listener, once without permissions and once with them.
 
 use crate::common::wire::{Wire, batch};
 use crate::kafka_transaction_tools::write_marker;
@@ -301,7 +301,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
 }
 
 #[test]
-fn every_request_is_refused_without_rights_and_served_with_them() {
+fn every_request_is_refused_without_permissions_and_served_with_them() {
     on_a_secured_node(
         |_| {},
         async |node| {
@@ -326,7 +326,7 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 tried += 1;
                 let (codes, listed) = try_request(&mut eve, key).await;
                 match key {
-                    // Answered with what the client may see, which is nothing.
+                    // The response lists only what the client may see, which is nothing.
                     ApiKey::ListGroups | ApiKey::DescribeCluster | ApiKey::ListTransactions => {
                         assert_eq!((codes, listed), (vec![0], 0))
                     }
@@ -339,7 +339,7 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 assert!(!codes.iter().any(|code| refusals.contains(code)), "{key:?}: {codes:?}");
             }
             assert!(tried >= 55, "only {tried} requests were tried");
-            // Group rights name groups, and do not reach the cluster.
+            // Group permissions name groups, and do not reach the cluster.
             add_rules(&mut admin, vec![rule("eve", GROUP, LITERAL, "a-group", READ, ALLOW)]).await;
             assert!(!refusals.contains(&try_request(&mut eve, ApiKey::Heartbeat).await.0[0]));
             assert!(refusals.contains(&try_request(&mut eve, ApiKey::DescribeQuorum).await.0[0]));

@@ -20,7 +20,7 @@ const PROXY: &str = "proxy:1";
 const BEHIND_PROXY: &str = "broker:1";
 
 /// Puts a proxy in front of a cluster of one node. It hides the groups while the returned flag is set.
-fn make_reticent(source: &Side, hides_groups: bool) -> Arc<AtomicBool> {
+fn hide_metadata(source: &Side, hides_groups: bool) -> Arc<AtomicBool> {
     let mut listener = net::listen(PROXY).unwrap();
     net::lead_to(&source.node().kafka(), PROXY);
     net::lead_to(BEHIND_PROXY, &source.node().kafka());
@@ -104,7 +104,7 @@ async fn check(target: &Side, source: &Side) -> v1::LinkCheck {
 fn a_hidden_group_keeps_its_offset_and_a_deleted_group_loses_it() {
     on_two_clusters(1, 1, async |target, source| {
         fill(source).await;
-        let hides_groups = make_reticent(source, false);
+        let hides_groups = hide_metadata(source, false);
         commit(&mut wire(source).await, 5).await;
         link(target, source).await;
         await_offset(target, 5).await;
@@ -125,7 +125,7 @@ fn a_group_that_was_never_listed_gets_its_offset_when_it_arrives() {
     on_two_clusters(1, 1, async |target, source| {
         fill(source).await;
         commit(&mut wire(source).await, 5).await;
-        make_reticent(source, true);
+        hide_metadata(source, true);
         link(target, source).await;
         let mut member = wire(target).await;
         assert_eq!(beat(&mut member, JOIN).await, 0);
@@ -138,7 +138,7 @@ fn a_group_that_was_never_listed_is_copied_if_the_link_names_it() {
     on_two_clusters(1, 1, async |target, source| {
         fill(source).await;
         commit(&mut wire(source).await, 5).await;
-        make_reticent(source, true);
+        hide_metadata(source, true);
         let groups = Some(v1::LinkFilter { include: vec!["g".into()], ..Default::default() });
         target.start_link(v1::LinkSettings { groups, ..source.as_source() }).await;
         await_offset(target, 5).await;
@@ -154,7 +154,7 @@ fn values_that_the_source_does_not_tell_are_named_and_become_safe_ones() {
         assert!(told.findings.iter().any(|finding| finding.kind == "few-replicas"), "{told:?}");
         assert!(told.duration_ms.is_some());
 
-        make_reticent(source, false);
+        hide_metadata(source, false);
         let untold = check(target, source).await;
         for kind in ["unknown-replicas", "hidden-groups", "unknown-retention", "unknown-size", "deleted-keys"]
         {

@@ -1,4 +1,4 @@
-//! Rights on a topic that a lagging node does not know yet.
+//! Permissions on a topic that a lagging node does not know yet.
 
 use crate::common::{channel, client, cluster};
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn rule(permission: AclPermission, operation: AclOperation) -> AclRule {
 }
 
 #[test]
-fn a_node_that_learns_of_a_topic_during_a_request_checks_the_rights_on_it() {
+fn a_node_that_learns_of_a_topic_during_a_request_checks_the_permissions_on_it() {
     let mut nodes = cluster(3, 41);
     for node in &mut nodes {
         node.config.authorizer_enable = true;

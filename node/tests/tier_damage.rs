@@ -4,7 +4,7 @@ use crate::common::tiered::*;
 use crate::common::wire::Wire;
 use std::ops::Range;
 use std::time::Duration;
-use strandline_bucket::{Entry, PartitionDir, Survey};
+use strandline_bucket::{BucketLog, Entry, PartitionDir};
 use strandline_client::TopicPartition;
 use strandline_kafka::requests::fetch;
 use tokio::time::sleep;
@@ -158,9 +158,9 @@ fn neither_readers_nor_restores_get_the_history_that_an_older_copy_has_replaced(
         side.await_offset("t", 0, LOCAL_START, 25).await;
         assert_eq!(side.records("t", 0).await, records);
         let dir = PartitionDir::of(&shared[0]).unwrap();
-        let pieces = Survey::of(&dir, &bucket.listing("")).pieces;
-        assert_eq!(pieces.last().unwrap().end.get(), 25);
-        assert!(pieces.iter().all(|piece| !abandoned.contains(&dir.object(piece.run, &piece.name))));
+        let spans = BucketLog::of(&dir, &bucket.listing("")).spans;
+        assert_eq!(spans.last().unwrap().end.get(), 25);
+        assert!(spans.iter().all(|span| !abandoned.contains(&dir.object(span.run, &span.name))));
         assert!(abandoned.iter().all(|path| bucket.object(path).is_some()));
     });
 }
