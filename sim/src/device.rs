@@ -1,4 +1,4 @@
-//! The device below a machine's files: what [`SimDisk`] does not know, because it has no time.
+//! The device below a machine's files. It adds the behaviour that depends on time, since [`SimDisk`] has no clock.
 //!
 //! A node's start takes no simulated time, and a worker does its work at the end of its round. So the device
 //! tells the node how long a sync took, and counts the pauses between repeated reads as time that has passed.
@@ -41,7 +41,7 @@ struct State {
     /// Number of syncs at the last look at the clock. `None`: the clock stands still.
     syncs: Option<u64>,
     clock: Duration,
-    /// Size of the disk, as far as segments of logs count.
+    /// Size of the disk. Only the segments of logs count against it.
     log_limit: Option<u64>,
     commit_mode: Option<CommitMode>,
 }
@@ -55,7 +55,8 @@ impl Device {
         self.state.lock().commit_mode.unwrap_or(CommitMode::Measured)
     }
 
-    /// Sets where the node makes records durable from its next start on. By itself, it takes few batches of a run for bulk.
+    /// Sets where the node makes records durable from its next start on. By default, it treats few batches of a run as
+    /// bulk writes.
     pub fn set_commit_mode(&self, mode: CommitMode) {
         self.state.lock().commit_mode = Some(mode);
     }
@@ -85,7 +86,7 @@ impl Device {
         self.state.lock().syncs = Some(self.syncs());
     }
 
-    /// Lets the disk report this size, of which only the segments of logs take up any. The journal and Raft's files
+    /// Lets the disk report this size. Only the segments of logs count as used space. The journal and Raft's files
     /// come and go in steps that are larger than all logs of a run. `None`: no limit.
     pub fn limit_logs(&self, bytes: Option<u64>) {
         self.state.lock().log_limit = bytes;
@@ -201,7 +202,7 @@ impl Disk for Device {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_storage::disk::PatientReads;
+    use strandline_storage::disk::RetryingReads;
     use strandline_storage::disk::sim::{SimFault, SimOp};
 
     #[test]
@@ -213,7 +214,7 @@ mod tests {
             disk.inject(SimFault::eio(SimOp::Read).always());
             let device = Device::new(disk, DiskPace::default());
             device.begin_outage(Duration::from_secs(seconds));
-            assert_eq!(PatientReads::new(&device).repeat(|| device.read_file(path, 100)).is_ok(), is_read);
+            assert_eq!(RetryingReads::new(&device).repeat(|| device.read_file(path, 100)).is_ok(), is_read);
         }
     }
 

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_bucket::{Bucket, Sizes};
+use strandline_bucket::{Bucket, UploadSizes};
 use strandline_metadata::MetadataVersion;
 use strandline_node::config::NodeConfig;
 use strandline_node::env::{Env, Listener};
@@ -78,7 +78,7 @@ impl SimEnv {
         }
     }
 
-    /// Lets the node stand for a release whose newest metadata version is this.
+    /// Makes the node act as a release whose newest metadata version is this.
     pub fn with_release(self, release: u32) -> SimEnv {
         SimEnv { release: MetadataVersion(release), ..self }
     }
@@ -136,7 +136,7 @@ impl Env for SimEnv {
         Ok(self.bucket.clone().map(|bucket| Arc::new(bucket) as Arc<dyn Bucket>))
     }
 
-    fn tier_sizes(&self) -> Sizes {
+    fn tier_sizes(&self) -> UploadSizes {
         SMALL_SIZES
     }
 

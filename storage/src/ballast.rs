@@ -1,12 +1,12 @@
-//! A file that reserves disk space for the one write that frees space. Files of a log are removed only after
+//! The ballast file, which reserves disk space for a checkpoint on a full disk. Files of a log are removed only after
 //! a checkpoint that no longer lists them, and on a disk that other programs have filled completely no
 //! checkpoint could be written.
 //!
-//! The content of the file has no meaning. It may be missing (already given up, or never written) and is
+//! The content of the file has no meaning. It may be missing (already removed, or never written) and is
 //! written again once there is room.
 
 use crate::disk::OpenMode;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::io;
 
 /// File name, in the same directory as the checkpoints.
@@ -15,7 +15,7 @@ pub(crate) const NAME: &str = "ballast";
 const BYTES: usize = 1 << 20;
 
 /// Removes the file to free its space. `false`: there was none.
-pub(crate) fn give_up(shared: &Shared) -> bool {
+pub(crate) fn give_up(shared: &StoreState) -> bool {
     match shared.disk.remove_file(&shared.root.join(NAME)) {
         Ok(()) => {
             tracing::warn!("the disk is completely full: the space reserved for checkpoints is released");
@@ -32,7 +32,7 @@ pub(crate) fn give_up(shared: &Shared) -> bool {
 
 /// Writes the file if it is missing or short and there is room beyond the reserve. Errors are only logged, since the
 /// next checkpoint tries again.
-pub(crate) fn restore(shared: &Shared) {
+pub(crate) fn restore(shared: &StoreState) {
     let path = shared.root.join(NAME);
     let room = || -> io::Result<bool> {
         let free = shared.disk.free_bytes(&shared.root)?;

@@ -16,7 +16,7 @@ pub enum CommitMode {
     Journal,
     /// Synced in their segments.
     Segments,
-    /// Sometimes here and sometimes there, whatever their size, for tests and simulations.
+    /// Alternately in the journal and in the segments, whatever their size, for tests and simulations.
     Alternating,
 }
 
@@ -35,7 +35,7 @@ pub struct StoreConfig {
     pub journal_files_max: usize,
     /// Memory for the newest batches of all logs together, in bytes.
     pub tail_cache_bytes: usize,
-    /// Free disk space below which appends are refused. Journal, checkpoints and Raft live on this reserve.
+    /// Free disk space below which appends are refused. Journal, checkpoints and Raft use this reserve.
     pub reserved_bytes: u64,
     /// Largest number of open segment files.
     pub open_files_max: usize,

@@ -1,4 +1,4 @@
-//! Descriptions of records that are about to be deleted, from which an operator learns where they went.
+//! Descriptions of records that are about to be deleted, so that an operator can see why they are gone.
 
 use crate::index;
 use crate::log::{PartitionLog, index_path, open_segment};
@@ -16,7 +16,7 @@ pub struct RecordSpan {
     pub last_ms: Option<i64>,
 }
 
-/// The setting because of which retention has deleted records, with its value.
+/// The setting that made retention delete records, with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetentionRule {
     /// `retention.ms`.
@@ -56,10 +56,10 @@ impl PartitionLog {
         let shared = &self.shared;
         let tp = self.topic_partition();
         let (segment, in_memory) = {
-            let inner = self.lock();
-            let segment = *inner.segments.get(inner.segments.partition_point(|it| it.end <= offset))?;
-            let loaded = inner.loaded.as_ref().filter(|_| !segment.closed);
-            (segment, loaded.map(|loaded| loaded.index.before_offset(offset)))
+            let state = self.lock();
+            let segment = *state.segments.get(state.segments.partition_point(|it| it.end <= offset))?;
+            let append_state = state.append_state.as_ref().filter(|_| !segment.closed);
+            (segment, append_state.map(|append_state| append_state.index.before_offset(offset)))
         };
         let in_file = || index::read(&*shared.disk, &index_path(shared, tp, &segment), &segment);
         let begin = in_memory.or_else(|| in_file().map(|file| file.index.before_offset(offset)));

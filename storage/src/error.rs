@@ -95,7 +95,7 @@ pub enum AppendError {
     /// The index of idempotency keys is still being rebuilt from the log; retry soon.
     #[error("the idempotency keys of this partition are still being read; try again soon")]
     KeysNotRead,
-    /// The log has no place for a new producer, or keeps the last ones for owners with fewer producers; retry later.
+    /// The log has no slot for a new producer, or keeps the last slots for owners with fewer producers; retry later.
     #[error(
         "this partition remembers at most {max} idempotent producers of the last 10 minutes, and has no room for \
          another one of this client; reuse producers instead of creating new ones, or try again later"
@@ -117,12 +117,12 @@ pub enum AppendError {
     /// The disk is full; retry later.
     #[error("the disk is full")]
     StorageFull,
-    /// The log is damaged from this offset on and must be repaired first ([`crate::PartitionLog::repair`]).
+    /// The log is damaged from this offset on and must be repaired first ([`crate::PartitionLog::truncate_lost_end`]).
     #[error("the log is damaged from offset {from}")]
     Damaged { from: Offset },
     #[error("the log was deleted")]
     Deleted,
-    /// The end of the log cannot be read now, and appending depends on it. If that lasts, the log is damaged; retry
+    /// The end of the log cannot be read now, and appending depends on it. If that persists, the log is damaged; retry
     /// soon.
     #[error("the end of the log cannot be read: {0}; try again soon")]
     Unreadable(String),

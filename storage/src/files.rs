@@ -33,7 +33,7 @@ struct OpenFiles {
 }
 
 /// The writes to a file since they were last taken.
-pub struct Written {
+pub struct UnsyncedWrites {
     /// Position of the first write.
     pub from: u64,
     /// The file, if it was open all the time since then. A sync of it reports every error of writing it. The kernel may
@@ -112,11 +112,11 @@ impl FileCache {
     }
 
     /// Returns the writes that [`get_to_write`](Self::get_to_write) has announced since the last call.
-    pub fn take_written(&self, key: &FileKey) -> Option<Written> {
+    pub fn take_written(&self, key: &FileKey) -> Option<UnsyncedWrites> {
         let mut open = self.open.lock();
-        let closed = open.closed.remove(key).map(|from| Written { from, file: None });
+        let closed = open.closed.remove(key).map(|from| UnsyncedWrites { from, file: None });
         let still_open = open.files.get_mut(key).and_then(|open| {
-            Some(Written { from: open.written_from.take()?, file: Some(open.file.clone()) })
+            Some(UnsyncedWrites { from: open.written_from.take()?, file: Some(open.file.clone()) })
         });
         closed.or(still_open)
     }
@@ -195,7 +195,7 @@ impl FileCache {
 pub fn check_kept(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     match file.is_allocated(range.clone())? {
         true => Ok(()),
-        // Somebody has shortened the file. Reads and the scrub report that.
+        // Another program has shortened the file. Reads and the scrub report that.
         false if file.len()? < range.end => Ok(()),
         false => Err(io::Error::other(format!(
             "the file system has reported bytes {} to {} of a file as written, and has no place for them: check it (fsck), \

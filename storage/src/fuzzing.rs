@@ -239,7 +239,7 @@ pub fn compaction(data: &[u8]) {
         remembered: &remembered,
         undecided: &[].into(),
         tombstone_bound: header.base_offset().plus(i64::from(*now) / 2),
-        now_ms: i64::from(*now),
+        wall_ms: i64::from(*now),
         delete_retention_ms: i64::from(*now),
     };
     match Filter::default().decide(&rules, &header, &batch) {
@@ -339,8 +339,8 @@ fn use_logs(store: &Store) {
             from = read.next_offset;
         }
         let _ = log.offset_for_timestamp(0);
-        if log.damaged().is_some() {
-            let _ = log.repair();
+        if log.lost_end_mark().is_some() {
+            let _ = log.truncate_lost_end();
         }
         let _ = log.truncate_to(Offset((log.log_start().get() + log.log_end().get()) / 2));
         let mut batch = BatchBuilder::new(Compression::None);
@@ -358,8 +358,8 @@ impl PartitionLog {
         self: &Arc<Self>,
         batches: &Bytes,
         epoch: LeaderEpoch,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        self.append_as_leader(self.check_batches(batches)?, epoch, now_ms)
+        self.append_as_leader(self.check_batches(batches)?, epoch, wall_ms)
     }
 }

@@ -16,7 +16,7 @@
 //! journal, the offset is valid only after a clean stop.
 
 use crate::disk::{Disk, OpenMode};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::small_files::{Fingerprint, report_damage};
 use crate::store::Store;
 use parking_lot::Mutex;
@@ -41,12 +41,12 @@ pub struct KnownHighWatermark {
     pub offset: Offset,
 }
 
-type Known = BTreeMap<TopicPartition, KnownHighWatermark>;
+type HighWatermarks = BTreeMap<TopicPartition, KnownHighWatermark>;
 
 /// The file's contents as found at startup, and as last written.
 #[derive(Debug, Default)]
 pub(crate) struct SavedHighWatermarks {
-    found: Mutex<Known>,
+    found: Mutex<HighWatermarks>,
     written: Mutex<Vec<u8>>,
 }
 
@@ -58,7 +58,7 @@ impl SavedHighWatermarks {
 }
 
 /// Reads the file. Missing or damaged entries are treated as unknown.
-pub(crate) fn read(shared: &Shared, clean: bool) {
+pub(crate) fn read(shared: &StoreState, clean: bool) {
     let mut known = match shared.disk.read_file(&shared.root.join(FILE), FILE_BYTES_MAX) {
         Ok(bytes) => decode(&bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
@@ -92,7 +92,7 @@ impl Store {
         }
         let found = shared.high_watermarks.found.lock().clone();
         let mut written = shared.high_watermarks.written.lock();
-        let mut saved = Known::new();
+        let mut saved = HighWatermarks::new();
         // A value in `known` replaces the value of the last run.
         for (tp, mut value) in found.clone().into_iter().chain(known) {
             let Some(log) = shared.get(tp) else { continue };
@@ -113,7 +113,7 @@ impl Store {
 }
 
 /// Makes the next save write the file if it is damaged or missing.
-pub(crate) fn check(shared: &Shared) {
+pub(crate) fn check(shared: &StoreState) {
     let path = shared.root.join(FILE);
     let written = &shared.high_watermarks.written;
     let expected = written.lock().clone();
@@ -143,7 +143,7 @@ fn write(disk: &dyn Disk, root: &Path, bytes: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-fn encode(known: &Known) -> Vec<u8> {
+fn encode(known: &HighWatermarks) -> Vec<u8> {
     let entries: Vec<_> = known.iter().collect();
     let mut out = Vec::with_capacity(entries.len().div_ceil(ENTRIES_MAX) * BLOCK);
     for entries in entries.chunks(ENTRIES_MAX) {
@@ -162,8 +162,8 @@ fn encode(known: &Known) -> Vec<u8> {
     out
 }
 
-fn decode(bytes: &[u8]) -> Known {
-    let mut known = Known::new();
+fn decode(bytes: &[u8]) -> HighWatermarks {
+    let mut known = HighWatermarks::new();
     for (tp, found) in bytes.chunks_exact(BLOCK).filter_map(decode_block).flatten() {
         // After a power loss, the file may mix blocks of several saves.
         let newest = known.entry(tp).or_insert(found);
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn damaged_blocks_are_skipped_and_the_newest_value_counts() {
-        let of = |range: std::ops::Range<i32>, epoch| -> Known {
+        let of = |range: std::ops::Range<i32>, epoch| -> HighWatermarks {
             range.map(|n| (partition(n), at(epoch, i64::from(n)))).collect()
         };
         let old = encode(&of(0..300, 1));

@@ -82,7 +82,7 @@ impl SparseIndex {
         self.covered += header.size_in_bytes() as u64;
     }
 
-    /// Leaves out a hole that ends at `position`.
+    /// Leaves out a damaged range that ends at `position`.
     pub fn skip_to(&mut self, position: u64) {
         self.covered = position;
     }
@@ -144,7 +144,7 @@ impl SparseIndex {
     }
 }
 
-impl Cached for SparseIndex {
+impl CachedIndex for SparseIndex {
     const CACHE_BYTES: usize = 4 << 20;
 
     fn bytes(&self) -> usize {
@@ -220,7 +220,7 @@ pub(crate) struct IndexCache<T> {
 }
 
 /// A kind of index that an [`IndexCache`] holds.
-pub(crate) trait Cached {
+pub(crate) trait CachedIndex {
     /// Size limit of the cache.
     const CACHE_BYTES: usize;
 
@@ -241,7 +241,7 @@ impl<T> Default for IndexCache<T> {
     }
 }
 
-impl<T: Cached> IndexCache<T> {
+impl<T: CachedIndex> IndexCache<T> {
     pub fn get(&self, key: FileKey) -> Option<Arc<T>> {
         let Indexes { by_file, clock } = &mut *self.indexes.lock();
         *clock += 1;

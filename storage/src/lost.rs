@@ -16,7 +16,7 @@ use crate::disk::{Disk, OpenMode, TEMPORARY_SUFFIX};
 use crate::error::ReadError;
 use crate::log::{BatchesAndAborted, PartitionLog};
 use crate::segment::{LOGS, ORPHANED, log_dir_name, parse_log_dir};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::store::Store;
 use bytes::Bytes;
 use std::io::{self, IoSlice};
@@ -117,8 +117,8 @@ impl PartitionLog {
         let copied = copied.unwrap_or(Offset(i64::MAX));
         let wanted = Some(RangeId { tp: self.topic_partition(), leader_epoch: epoch, is_spare: true });
         let mut dirs = Vec::new();
-        for place in orphaned_places(disk, &self.shared.root).map_err(failed)? {
-            dirs.extend(disk.read_dir(&place).map_err(failed)?);
+        for orphaned_path in orphaned_roots(disk, &self.shared.root).map_err(failed)? {
+            dirs.extend(disk.read_dir(&orphaned_path).map_err(failed)?);
         }
         for dir in dirs {
             if !dir.is_dir || parse_id(&dir.name) != wanted {
@@ -229,7 +229,7 @@ impl PartitionLog {
 /// A directory of cut records that is being written. Its methods wait for the disk, and so does dropping it, which
 /// removes an unfinished directory.
 pub struct LostCopy {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     orphaned: PathBuf,
     kept: PathBuf,
     temporary: PathBuf,
@@ -296,8 +296,8 @@ impl Store {
     /// Lists the records that rewinds have cut on this node, by partition and epoch. Waits for the disk.
     pub fn lost_ranges(&self) -> io::Result<Vec<LostRange>> {
         let mut ranges = Vec::new();
-        for place in orphaned_places(&*self.shared().disk, &self.shared().root)? {
-            for entry in self.shared().disk.read_dir(&place)? {
+        for orphaned_path in orphaned_roots(&*self.shared().disk, &self.shared().root)? {
+            for entry in self.shared().disk.read_dir(&orphaned_path)? {
                 if !entry.is_dir {
                     continue;
                 }
@@ -329,9 +329,10 @@ impl Store {
         let disk = &*self.shared().disk;
         // The id comes from a client, so it becomes a path only in the form that `keep_lost` gives it.
         let is_valid = parse_id(id).is_some();
-        for place in orphaned_places(disk, &self.shared().root)? {
-            if is_valid && disk.exists(&place.join(id))? {
-                let mut files = lost_files(disk, &place.join(id))?.into_iter().filter(|file| file.end > from);
+        for orphaned_path in orphaned_roots(disk, &self.shared().root)? {
+            if is_valid && disk.exists(&orphaned_path.join(id))? {
+                let mut files =
+                    lost_files(disk, &orphaned_path.join(id))?.into_iter().filter(|file| file.end > from);
                 let Some(file) = files.next() else { return Ok(LostBatches::default()) };
                 let batches = disk.read_file(&file.path, FILE_BYTES_MAX)?.into();
                 let next_offset = if files.next().is_some() { Some(file.end) } else { None };
@@ -343,14 +344,14 @@ impl Store {
 }
 
 /// The `orphaned` directories that exist. The second is used if the logs have their own file system.
-fn orphaned_places(disk: &dyn Disk, root: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut places = Vec::new();
-    for place in [root.join(ORPHANED), root.join(LOGS).join(ORPHANED)] {
-        if disk.exists(&place)? {
-            places.push(place);
+fn orphaned_roots(disk: &dyn Disk, root: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut roots = Vec::new();
+    for orphaned_path in [root.join(ORPHANED), root.join(LOGS).join(ORPHANED)] {
+        if disk.exists(&orphaned_path)? {
+            roots.push(orphaned_path);
         }
     }
-    Ok(places)
+    Ok(roots)
 }
 
 fn parse_id(id: &str) -> Option<RangeId> {

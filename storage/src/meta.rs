@@ -10,9 +10,10 @@
 //! ```
 //!
 //! `meta.copy` counts only if `meta` is damaged or missing. It never has `clean-epoch`: a release that knows no copy would
-//! not clear the line there, and a crash could pass for a clean stop. The other lines never change once they are written.
+//! not clear the line there, and a crash could look like a clean stop. The other lines never change once they are
+//! written.
 
-use crate::disk::{Disk, PatientReads, is_device_error};
+use crate::disk::{Disk, RetryingReads, is_device_error};
 use crate::small_files::Fingerprint;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,7 +67,7 @@ pub enum StoredMeta {
 }
 
 /// Reads the file, or its copy if necessary.
-pub fn find(disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<StoredMeta> {
+pub fn find(disk: &dyn Disk, reads: &RetryingReads, root: &Path) -> io::Result<StoredMeta> {
     let mut damage = None;
     for name in [FILE, COPY] {
         let reason = match reads.repeat(|| disk.read_file(&root.join(name), BYTES_MAX)) {
@@ -133,11 +134,11 @@ impl Meta {
     /// Writes the file, and the copy unless that is up to date. On a full disk the copy is left to the scrub.
     pub fn write(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
         disk.write_file_atomically(&path(root), self.encode().as_bytes())?;
-        self.mend(disk, root)
+        self.repair(disk, root)
     }
 
-    /// Writes those of the two files that have other contents.
-    pub(crate) fn mend(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
+    /// Rewrites the file and its copy where their contents are wrong.
+    pub(crate) fn repair(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
         for (path, text) in self.files(root) {
             if !disk.read_file(&path, BYTES_MAX).is_ok_and(|found| found == text.as_bytes()) {
                 match disk.write_file_atomically(&path, text.as_bytes()) {
@@ -149,7 +150,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Returns one of the two files that the device no longer has.
+    /// Returns the path of the file or its copy, if it is missing or damaged on the device.
     pub(crate) fn damaged_file(&self, disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
         let mut files = self.files(root).into_iter();
         files.find(|(path, text)| Fingerprint::of(text.as_bytes()).differs(disk, path)).map(|(path, _)| path)
@@ -161,7 +162,7 @@ impl Meta {
 
     /// Reads the file or its copy. `None`: both are missing. `InvalidData`: neither is usable.
     pub fn read(disk: &dyn Disk, root: &Path) -> io::Result<Option<Meta>> {
-        let reason = match find(disk, &PatientReads::new(disk), root)? {
+        let reason = match find(disk, &RetryingReads::new(disk), root)? {
             StoredMeta::Missing => return Ok(None),
             StoredMeta::Known(meta) => return Ok(Some(meta)),
             StoredMeta::Newer(version) => format!("it has version {version}, this release reads {VERSION}"),

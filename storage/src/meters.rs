@@ -1,10 +1,10 @@
 //! Measurements of a store, for metrics.
 
-use crate::journal::Pending;
-use crate::shared::Shared;
+use crate::journal::QueuedEntry;
+use crate::shared::StoreState;
 use crate::store::Store;
 use std::time::Duration;
-use strandline_metrics::{Counter, Histogram, LATENCY, Reading, SIZE};
+use strandline_metrics::{Counter, Histogram, HistogramReading, LATENCY, SIZE};
 
 /// Counters of the journal's workers; nothing else updates them.
 #[derive(Debug)]
@@ -27,10 +27,10 @@ impl Meters {
     }
 
     /// Records that a group has become durable.
-    pub fn flushed(&self, group: &[Pending], took: Duration) {
+    pub fn flushed(&self, group: &[QueuedEntry], took: Duration) {
         self.flush.record(took);
         self.group_bytes
-            .add(group.iter().map(|pending| crate::journal::cost(&pending.entry.op) as u64).sum());
+            .add(group.iter().map(|queued| crate::journal::entry_bytes(&queued.entry.op) as u64).sum());
         self.entries.add(group.len() as u64);
     }
 }
@@ -52,14 +52,14 @@ pub struct StoreMetrics {
     pub journal_files: usize,
     pub journal_files_max: usize,
     /// Time to write and sync one group, or to sync bulk in its segments, in seconds.
-    pub flush: Reading,
+    pub flush: HistogramReading,
     /// Bytes of each flushed group.
-    pub group_bytes: Reading,
+    pub group_bytes: HistogramReading,
     /// Number of entries in all flushed groups.
     pub entries: u64,
 }
 
-impl Shared {
+impl StoreState {
     fn metrics(&self) -> StoreMetrics {
         let log_bytes = self.all_logs().iter().map(|log| log.size_bytes()).sum();
         StoreMetrics {
@@ -81,7 +81,7 @@ impl Shared {
 
 impl Store {
     /// Time of each write and sync of the journal, and of each sync of bulk, in seconds.
-    pub fn flush_times(&self) -> Reading {
+    pub fn flush_times(&self) -> HistogramReading {
         self.shared().meters.flush.reading()
     }
 

@@ -1,8 +1,8 @@
-//! Which pages of the segments leave the page cache once they are on disk.
+//! Decides which pages of the segments leave the page cache once they are on disk.
 //!
-//! Followers are hardly ever read from, so theirs leave after a checkpoint or a sync of bulk, except for a tail. New
-//! bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages stay
-//! until newer ones of this store have taken their place.
+//! Followers are hardly ever read from, so their pages leave after a checkpoint or a sync of bulk, except for a tail.
+//! New bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages
+//! stay until newer pages of this store displace them.
 //!
 //! Warm memory matters in a virtual machine that returns free memory to its host. There, the first write to any other
 //! page costs several times as much as copying the bytes.
@@ -13,9 +13,9 @@
 
 use crate::checkpoint::Pauses;
 use crate::disk::{DiskFile, OpenMode};
-use crate::log::{Inner, PartitionLog, segment_path};
+use crate::log::{LogState, PartitionLog, segment_path};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::collections::VecDeque;
 use std::ops::Range;
 use strandline_record::TopicPartition;
@@ -52,9 +52,9 @@ pub struct ColdRange {
 }
 
 impl ColdRange {
-    /// Takes what became cold in a segment with unsynced bytes since the last call; `None` if nothing did.
-    pub fn take(inner: &mut Inner, tp: TopicPartition, segment: Segment) -> Option<ColdRange> {
-        let (number, dropped) = inner.dropped;
+    /// Takes the range that became cold in a segment with unsynced bytes since the last call; `None` if nothing did.
+    pub fn take(state: &mut LogState, tp: TopicPartition, segment: Segment) -> Option<ColdRange> {
+        let (number, dropped) = state.dropped;
         let from = if number == segment.number { dropped } else { 0 };
         let range = if segment.closed {
             // A truncation may have made it shorter.
@@ -64,21 +64,22 @@ impl ColdRange {
             if until < from + STEP_BYTES {
                 return None;
             }
-            inner.dropped = (segment.number, until);
+            state.dropped = (segment.number, until);
             from..until
         };
-        Some(ColdRange { tp, segment, range, led: inner.led })
+        Some(ColdRange { tp, segment, range, led: state.led })
     }
 
-    /// Takes what became cold in a follower's active segment, now that the file `number` is synced up to `end`.
+    /// Takes the range that became cold in a follower's active segment, now that the file `number` is synced up to
+    /// `end`.
     pub fn take_followed(log: &PartitionLog, number: u64, end: u64) -> Option<ColdRange> {
-        let mut inner = log.lock();
-        let active = *inner.active().filter(|active| active.number == number && !inner.led)?;
-        ColdRange::take(&mut inner, log.topic_partition(), Segment { bytes: whole_folios(end), ..active })
+        let mut state = log.lock();
+        let active = *state.active().filter(|active| active.number == number && !state.led)?;
+        ColdRange::take(&mut state, log.topic_partition(), Segment { bytes: whole_folios(end), ..active })
     }
 
-    /// Releases the pages unless the file was closed. To open it could keep the space of a removed file.
-    pub fn release_if_open(&self, shared: &Shared) {
+    /// Releases the pages unless the file was closed. Opening it could keep the space of a removed file allocated.
+    pub fn release_if_open(&self, shared: &StoreState) {
         if let Some(file) = shared.files.opened(&(self.tp, self.segment.number)) {
             release_range(&*file, self.range.clone());
         }
@@ -93,8 +94,8 @@ impl ColdRange {
         self.len().max(STEP_BYTES)
     }
 
-    fn release(&self, shared: &Shared, pauses: &mut Pauses<'_>) {
-        // Past the cache, which would keep the file open although the log may have dropped it.
+    fn release(&self, shared: &StoreState, pauses: &mut Pauses<'_>) {
+        // This bypasses the cache, which would keep the file open although the log may have dropped it.
         let open = || shared.disk.open(&segment_path(shared, self.tp, &self.segment), OpenMode::Read).ok();
         let Some(file) = shared.files.opened(&(self.tp, self.segment.number)).or_else(open) else { return };
         for start in (whole_folios(self.range.start)..self.range.end).step_by(FOLIO_BYTES as usize) {
@@ -111,8 +112,8 @@ pub struct KeptPages {
 }
 
 impl KeptPages {
-    /// Releases the pages of followers, and of leaders what exceeds the limit.
-    pub fn release(&mut self, shared: &Shared, cold: Vec<ColdRange>, pauses: &mut Pauses<'_>) {
+    /// Releases the pages of followers, and the pages of leaders that exceed the limit.
+    pub fn release(&mut self, shared: &StoreState, cold: Vec<ColdRange>, pauses: &mut Pauses<'_>) {
         for range in cold {
             if range.led {
                 self.ranges.push_back(range);
@@ -166,11 +167,11 @@ mod tests {
         let store = store();
         let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
         log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
-        let mut inner = log.lock();
-        let mut segment = inner.segments[0];
+        let mut state = log.lock();
+        let mut segment = state.segments[0];
         let mut take = |bytes| {
             segment.bytes = bytes;
-            ColdRange::take(&mut inner, tp(0), segment).map(|cold| (cold.range, cold.led))
+            ColdRange::take(&mut state, tp(0), segment).map(|cold| (cold.range, cold.led))
         };
         assert_eq!(take(TAIL_BYTES + STEP_BYTES - 1), None);
         assert_eq!(take(TAIL_BYTES + STEP_BYTES), Some((0..STEP_BYTES, true)));
@@ -179,7 +180,7 @@ mod tests {
 
         // All of a closed segment at once would push the newer ranges of other logs out.
         segment.closed = true;
-        let rest = ColdRange::take(&mut inner, tp(0), segment).map(|cold| cold.range);
+        let rest = ColdRange::take(&mut state, tp(0), segment).map(|cold| cold.range);
         assert_eq!(rest, Some(3 * STEP_BYTES..segment.bytes));
     }
 

@@ -12,9 +12,9 @@
 //! another. One that wrote within [`RETRY_MS`] is never forgotten to make room: it may still send its last
 //! batch again, which would then be written twice. While all [`PRODUCERS_MAX`] producers are that recent, new
 //! ones are refused. Idle time is measured with [`crate::Store::set_uptime`], so a change of the wall clock
-//! forgets nobody.
+//! expires no producer.
 //!
-//! An owner gets another place only if it leaves as many free as its recent producers hold, or [`RESERVED_PLACES`]. So
+//! An owner gets another slot only if it leaves as many free as its recent producers hold, or [`RESERVED_SLOTS`]. So
 //! the owner with the most producers is refused first, and owners with few are still admitted.
 //!
 //! A producer whose transaction is open, or whose last marker is not below the high watermark, counts as having just
@@ -37,8 +37,8 @@ use strandline_record::{
 const WINDOW: usize = 5;
 /// Producers remembered for each log; beyond that the one idle for longest is forgotten.
 const PRODUCERS_MAX: usize = 50_000;
-/// Places that an owner with at least as many recent producers must leave to the others.
-const RESERVED_PLACES: usize = PRODUCERS_MAX / 10;
+/// Slots that an owner with at least as many recent producers must leave to the others.
+const RESERVED_SLOTS: usize = PRODUCERS_MAX / 10;
 /// Producers remembered for a log with transactions, whose markers cannot be refused. Beyond that only an open
 /// transaction protects a producer.
 const PRODUCERS_WITH_MARKERS_MAX: usize = 2 * PRODUCERS_MAX;
@@ -141,13 +141,13 @@ impl Producer {
         }
     }
 
-    fn append(&mut self, header: &BatchHeader, stamp: &ProducerStamp, now_ms: i64) {
+    fn append(&mut self, header: &BatchHeader, stamp: &ProducerStamp, wall_ms: i64) {
         let is_late_marker = header.is_control() && stamp.epoch.get() < self.epoch;
         if stamp.epoch.get() != self.epoch && !is_late_marker {
             self.epoch = stamp.epoch.get();
             self.batches.clear();
         }
-        self.last_seen_ms = now_ms;
+        self.last_seen_ms = wall_ms;
         if let Some(last_sequence) = header.last_sequence() {
             if self.batches.len() == WINDOW {
                 self.batches.pop_front();
@@ -286,11 +286,11 @@ impl Producers {
             return Ok(());
         }
         self.release_idle();
-        let left_free = self.owners.count(owner).min(RESERVED_PLACES);
+        let left_free = self.owners.count(owner).min(RESERVED_SLOTS);
         self.check_room(left_free + 1)
     }
 
-    /// Stops counting the producers for their owners whose places any new producer can take.
+    /// Removes idle producers from their owners' counts, since any new producer can take their slots.
     fn release_idle(&mut self) {
         for (used, id) in self.by_use.range(self.owned_from..) {
             if self.may_repeat(*id) {
@@ -354,7 +354,7 @@ impl Producers {
     }
 
     /// Records a batch that was appended, without checks: the leader has done them.
-    pub fn append(&mut self, header: &BatchHeader, now_ms: i64) {
+    pub fn append(&mut self, header: &BatchHeader, wall_ms: i64) {
         let Some(stamp) = header.producer() else { return };
         let id = stamp.id.get();
         if self.known.len() >= PRODUCERS_MAX && !self.known.contains_key(&id) {
@@ -363,7 +363,7 @@ impl Producers {
         let known_to =
             header.is_control().then(|| Some(self.known_to(stamp.id, self.known.get(&id)?))).flatten();
         let producer = self.touch(id, || Producer::new(&stamp));
-        producer.append(header, &stamp, now_ms);
+        producer.append(header, &stamp, wall_ms);
         producer.earlier_end = known_to.filter(|_| producer.batches.is_empty());
     }
 
@@ -449,10 +449,10 @@ impl Producers {
         }
     }
 
-    /// Dates producers that were seen in the future, or at an unknown time, to the present.
-    pub fn date_from_future(&mut self, now_ms: i64) {
+    /// Sets the times of producers that are in the future, or unknown, to the present.
+    pub fn date_from_future(&mut self, wall_ms: i64) {
         for producer in self.known.values_mut() {
-            producer.last_seen_ms = producer.last_seen_ms.min(now_ms);
+            producer.last_seen_ms = producer.last_seen_ms.min(wall_ms);
         }
     }
 
@@ -646,7 +646,7 @@ mod tests {
         assert_eq!(add_producers(&mut producers, "careful", 100), 100);
         assert_eq!(producers.largest_owner(), Some(&user("careless")));
 
-        // A new leader knows no owners, and still keeps half of the free places.
+        // A new leader knows no owners, and still keeps half of the free slots.
         let mut producers = restarted(&producers, 10);
         producers.uses = PRODUCERS_MAX as u64;
         assert_eq!(add_producers(&mut producers, "careless", usize::MAX), 950);

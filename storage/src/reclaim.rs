@@ -19,7 +19,7 @@
 //! the cached part of a file is freed only at multiples of the largest folio, usually 2 MiB.
 
 use crate::disk::{BLOCK, DiskFile, OpenMode};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::worker::{Waker, Worker, WorkerHost};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -42,7 +42,7 @@ pub fn files_max(open_files_max: usize) -> usize {
 
 /// Smallest step; a file of at most this size is freed at once. It shrinks with the journal's files, so that the small stores
 /// of simulations take the same path as real stores.
-fn step_bytes_min(shared: &Shared) -> u64 {
+fn step_bytes_min(shared: &StoreState) -> u64 {
     (shared.config.journal_file_bytes / 256).clamp(1, STEP_BYTES_MIN)
 }
 
@@ -86,14 +86,14 @@ impl Queue {
 
 /// The removed files of a store whose space is not free yet.
 #[derive(Debug, Default)]
-pub struct Reclaim {
+pub struct Reclaimer {
     queue: Mutex<Queue>,
     waker: OnceLock<Waker>,
 }
 
-impl Reclaim {
+impl Reclaimer {
     /// Starts the worker. Until then, files are freed at once.
-    pub fn start(shared: &Arc<Shared>, host: &dyn WorkerHost) {
+    pub fn start(shared: &Arc<StoreState>, host: &dyn WorkerHost) {
         let waker = host.spawn(Box::new(ReclaimWorker { shared: shared.clone() }));
         assert!(shared.reclaim.waker.set(waker).is_ok(), "a store is opened once");
     }
@@ -107,7 +107,7 @@ impl Reclaim {
 
 /// Returns whether `bytes` more fit on the disk above the reserve, which is for the journal. Frees the space that is held
 /// back if they do not.
-pub fn make_room(shared: &Shared, bytes: u64) -> io::Result<bool> {
+pub fn make_room(shared: &StoreState, bytes: u64) -> io::Result<bool> {
     let needed = shared.config.reserved_bytes.saturating_add(bytes);
     if shared.volumes.space(&*shared.disk)?.free_bytes >= needed {
         return Ok(true);
@@ -117,14 +117,14 @@ pub fn make_room(shared: &Shared, bytes: u64) -> io::Result<bool> {
 }
 
 /// Whether the store can do without `bytes` of space for some seconds.
-fn can_spare(shared: &Shared, bytes: u64) -> bool {
+fn can_spare(shared: &StoreState, bytes: u64) -> bool {
     let space = shared.space();
     let wanted = space.reserved_bytes.saturating_add(bytes).saturating_mul(2);
     !shared.is_stopped() && !shared.is_failed() && !shared.is_full() && space.free_bytes >= wanted
 }
 
 /// Opens a file that is about to be removed, if its space is to be freed in steps.
-fn open_for_reclaim(shared: &Shared, path: &Path) -> Option<RemovedFile> {
+fn open_for_reclaim(shared: &StoreState, path: &Path) -> Option<RemovedFile> {
     let (files, bytes) = {
         let queue = shared.reclaim.queue.lock();
         (queue.files.len(), queue.bytes())
@@ -141,7 +141,7 @@ fn open_for_reclaim(shared: &Shared, path: &Path) -> Option<RemovedFile> {
 }
 
 /// Removes a file that no durable checkpoint lists. After a power loss it may have its name again, and be shorter.
-pub fn remove_file(shared: &Shared, path: &Path) -> io::Result<()> {
+pub fn remove_file(shared: &StoreState, path: &Path) -> io::Result<()> {
     let Some(waker) = shared.reclaim.waker.get() else { return shared.disk.remove_file(path) };
     let opened = open_for_reclaim(shared, path);
     shared.disk.remove_file(path)?;
@@ -161,7 +161,7 @@ pub fn remove_file(shared: &Shared, path: &Path) -> io::Result<()> {
 
 #[derive(Debug)]
 struct ReclaimWorker {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
 }
 
 impl Worker for ReclaimWorker {

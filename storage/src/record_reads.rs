@@ -6,8 +6,8 @@
 //! librdkafka doubles its fetch size until it reports an error. So the read skips them, across segments, until a batch
 //! with records follows.
 //!
-//! If no record follows up to the high watermark, or the stable end, the fetch waits as at the log end. Its response
-//! then has one control batch at the last skipped offset (`node/src/front/kafka/api/fetch.rs`).
+//! If no record follows up to the high watermark, or the last stable offset, the fetch waits as at the log end. Its
+//! response then has one control batch at the last skipped offset (`node/src/front/kafka/api/fetch.rs`).
 
 use crate::error::ReadError;
 use crate::log::{PartitionLog, ReadBatches};
@@ -94,31 +94,31 @@ impl PartitionLog {
     /// Skips offsets from `from` on that are known to have no record, without opening a file: the remembered gap, and
     /// segments that hold a single batch without records. A pass of compaction may leave many of those in a row.
     fn end_of_known_gap(&self, from: Offset, upto: Offset) -> Offset {
-        let inner = self.lock();
-        if from < inner.start {
+        let state = self.lock();
+        if from < state.start {
             // Records were deleted, and the read must say so.
             return from;
         }
-        let gap = inner.cache.gap;
-        let is_in_gap = gap.truncations == inner.truncations && (gap.from..gap.end).contains(&from);
+        let gap = state.cache.gap;
+        let is_in_gap = gap.truncations == state.truncations && (gap.from..gap.end).contains(&from);
         let from = if is_in_gap && gap.end <= upto { gap.end } else { from };
-        let first = inner.segments.partition_point(|segment| segment.end <= from);
-        let run = inner.segments.iter().skip(first);
+        let first = state.segments.partition_point(|segment| segment.end <= from);
+        let run = state.segments.iter().skip(first);
         let run = run.take_while(|segment| segment.bytes == HEADER_BYTES as u64 && segment.end <= upto);
         run.last().map_or(from, |segment| segment.end)
     }
 
     /// Keeps a gap, unless a later one is known. Gaps that touch become one.
     fn remember(&self, found: Gap) {
-        let mut inner = self.lock();
-        let known = inner.cache.gap;
-        if found.truncations != inner.truncations {
+        let mut state = self.lock();
+        let known = state.cache.gap;
+        if found.truncations != state.truncations {
             return;
         }
         if known.truncations != found.truncations || known.end < found.from {
-            inner.cache.gap = found;
+            state.cache.gap = found;
         } else if known.from <= found.end {
-            inner.cache.gap =
+            state.cache.gap =
                 Gap { from: known.from.min(found.from), end: known.end.max(found.end), ..found };
         }
     }

@@ -1,9 +1,9 @@
 //! Periodic maintenance: deleting old segments, rolling by time and forgetting idle producers.
 
 use crate::deletion::{Deletion, RetentionRule};
-use crate::log::{Inner, PartitionLog};
+use crate::log::{LogState, PartitionLog};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::store::Store;
 use crate::time::age_ms;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ impl Store {
     /// Applies retention by time and size, rolls segments by time and forgets idle producers. Call it every
     /// few seconds to minutes. Returns what it has deleted.
     ///
-    /// `now_ms` is the wall clock, or `None` while it may be wrong; then nothing is deleted because of its
+    /// `wall_ms` is the wall clock, or `None` while it may be wrong; then nothing is deleted because of its
     /// age. The same applies to logs for which `leads` returns `false`: their leader decides, and they follow
     /// its log start.
-    pub fn maintain(&self, now_ms: Option<i64>, leads: impl Fn(TopicPartition) -> bool) -> Vec<Deletion> {
+    pub fn maintain(&self, wall_ms: Option<i64>, leads: impl Fn(TopicPartition) -> bool) -> Vec<Deletion> {
         let shared = self.shared();
         if shared.is_stopped() || shared.is_failed() {
             return Vec::new();
@@ -25,36 +25,36 @@ impl Store {
         shared
             .all_logs()
             .iter()
-            .filter_map(|log| log.maintain(now_ms, leads(log.topic_partition())))
+            .filter_map(|log| log.maintain(wall_ms, leads(log.topic_partition())))
             .collect()
     }
 }
 
 impl PartitionLog {
-    fn maintain(self: &Arc<Self>, now_ms: Option<i64>, leads: bool) -> Option<Deletion> {
+    fn maintain(self: &Arc<Self>, wall_ms: Option<i64>, leads: bool) -> Option<Deletion> {
         self.restore_transactions();
-        let mut inner = self.lock();
-        inner.usable().ok()?;
+        let mut state = self.lock();
+        state.usable().ok()?;
         let tp = self.topic_partition();
-        inner.expire_producers(&self.shared);
-        let ages = now_ms.filter(|_| leads).map(|now_ms| Ages::at(now_ms, &self.shared));
-        if let Some(now_ms) = now_ms {
-            inner.date_from_future(now_ms);
-            inner.roll_by_time(&self.shared, tp, now_ms, ages);
+        state.expire_producers(&self.shared);
+        let ages = wall_ms.filter(|_| leads).map(|wall_ms| Ages::at(wall_ms, &self.shared));
+        if let Some(wall_ms) = wall_ms {
+            state.date_from_future(wall_ms);
+            state.roll_by_time(&self.shared, tp, wall_ms, ages);
         }
-        let (start, _) = inner.retained_from(ages)?;
-        drop(inner);
+        let (start, _) = state.retained_from(ages)?;
+        drop(state);
         let mut records = self.records_before(start)?;
         // The log, its bound or its settings may have changed during that read.
-        let mut inner = self.lock();
-        inner.usable().ok()?;
-        let (still, rule) = inner.retained_from(ages)?;
-        let is_boundary = still == start || inner.segments.iter().any(|segment| segment.end == start);
-        if still < start || start <= inner.start || !is_boundary {
+        let mut state = self.lock();
+        state.usable().ok()?;
+        let (still, rule) = state.retained_from(ages)?;
+        let is_boundary = still == start || state.segments.iter().any(|segment| segment.end == start);
+        if still < start || start <= state.start || !is_boundary {
             return None;
         }
-        records.offsets.start = inner.start;
-        self.raise_start(&mut inner, start);
+        records.offsets.start = state.start;
+        self.raise_start(&mut state, start);
         Some(Deletion { tp, records, rule })
     }
 }
@@ -62,18 +62,18 @@ impl PartitionLog {
 /// Computes the ages of segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ages {
-    now_ms: i64,
-    /// See [`Shared::timestamps_count_from_ms`].
+    wall_ms: i64,
+    /// See [`StoreState::timestamps_count_from_ms`].
     count_from_ms: i64,
 }
 
 impl Ages {
-    pub fn at(now_ms: i64, shared: &Shared) -> Self {
-        Ages { now_ms, count_from_ms: shared.timestamps_count_from_ms.load(Ordering::Relaxed) }
+    pub fn at(wall_ms: i64, shared: &StoreState) -> Self {
+        Ages { wall_ms, count_from_ms: shared.timestamps_count_from_ms.load(Ordering::Relaxed) }
     }
 
     pub fn of(&self, segment: &Segment) -> i64 {
-        self.now_ms.saturating_sub(self.time_of(segment))
+        self.wall_ms.saturating_sub(self.time_of(segment))
     }
 
     /// Time of the newest record of a segment, by its timestamp, as in Kafka. The time of the append is
@@ -82,19 +82,19 @@ impl Ages {
     pub fn time_of(&self, segment: &Segment) -> i64 {
         let counts = segment.first_append_ms >= self.count_from_ms;
         match segment.max_timestamp {
-            timestamp if counts && (0..=self.now_ms).contains(&timestamp) => timestamp,
+            timestamp if counts && (0..=self.wall_ms).contains(&timestamp) => timestamp,
             _ => segment.newest_append_ms,
         }
     }
 }
 
-impl Inner {
-    fn expire_producers(&mut self, shared: &Shared) {
-        if let Some(loaded) = &mut self.loaded {
-            loaded.producers.set_uptime(shared.uptime_ms());
-            loaded.producers.count_evicted(&shared.evicted_producers);
-            loaded.producers.transactions.decide_to(self.transactions.decided_to);
-            loaded.producers.expire(shared.config.producer_id_expiration_ms);
+impl LogState {
+    fn expire_producers(&mut self, shared: &StoreState) {
+        if let Some(append_state) = &mut self.append_state {
+            append_state.producers.set_uptime(shared.uptime_ms());
+            append_state.producers.count_evicted(&shared.evicted_producers);
+            append_state.producers.transactions.decide_to(self.transactions.decided_to);
+            append_state.producers.expire(shared.config.producer_id_expiration_ms);
         }
     }
 
@@ -109,10 +109,10 @@ impl Inner {
         limits.is_some_and(|(retention_ms, ages)| ages.of(segment) > retention_ms)
     }
 
-    fn roll_by_time(&mut self, shared: &Shared, tp: TopicPartition, now_ms: i64, ages: Option<Ages>) {
+    fn roll_by_time(&mut self, shared: &StoreState, tp: TopicPartition, wall_ms: i64, ages: Option<Ages>) {
         let Some(active) = self.active().filter(|active| active.bytes > 0) else { return };
         // A segment whose records have all expired is closed, so that it can be deleted.
-        if age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms(tp, active.base)
+        if age_ms(wall_ms, active.first_append_ms) >= self.config.roll_ms(tp, active.base)
             || self.has_expired(active, ages)
         {
             self.close_active(shared, tp);
@@ -152,7 +152,7 @@ impl Inner {
 mod tests {
     use crate::checkpoint;
     use crate::config::StoreConfig;
-    use crate::disk::{Disk, PatientReads, SimDisk};
+    use crate::disk::{Disk, RetryingReads, SimDisk};
     use crate::log::testing::{batch_at, open_store, partition};
     use crate::store::Store;
     use crate::worker::ManualHost;
@@ -167,15 +167,15 @@ mod tests {
         let tp = TopicPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionId(0) };
         let root = Path::new("/data");
         let disk = Arc::new(SimDisk::new(1));
-        let open = |now_ms| {
+        let open = |wall_ms| {
             let config = StoreConfig::new(BrokerId(1), Uuid::from_u128(2));
-            Store::open(disk.clone(), root, config, &ManualHost::new(), now_ms).unwrap().0
+            Store::open(disk.clone(), root, config, &ManualHost::new(), wall_ms).unwrap().0
         };
         let config = LogConfig { retention_ms: Some(1_000), segment_bytes: 1, ..LogConfig::default() };
-        let append = |store: &Store, now_ms| {
+        let append = |store: &Store, wall_ms| {
             let log = store.open_log(tp, &config).unwrap();
             // A record with a very old timestamp.
-            log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
+            log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), wall_ms).unwrap();
             log.set_retention_bound(log.log_end());
             log
         };
@@ -185,7 +185,7 @@ mod tests {
         drop(store);
         // Checkpoint of a version that only knew the times of appends.
         let mut manifest =
-            checkpoint::read(&*disk, &PatientReads::new(&*disk), root).unwrap().newest.unwrap();
+            checkpoint::read(&*disk, &RetryingReads::new(&*disk), root).unwrap().newest.unwrap();
         manifest.timestamps_count_from_ms = None;
         for name in checkpoint::FILES {
             disk.write_file_atomically(&root.join(name), &manifest.encode().unwrap()).unwrap();
@@ -217,8 +217,8 @@ mod tests {
         // With one record per millisecond, the records of a closed segment tell its age.
         let ages = |number, jitter_ms| {
             let (_store, log) = open(number, jitter_ms);
-            for now_ms in 1_001..1_500 {
-                log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
+            for wall_ms in 1_001..1_500 {
+                log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), wall_ms).unwrap();
             }
             let segments = log.lock().segments.clone();
             segments.iter().take(4).map(|segment| segment.end.get() - segment.base.get()).collect::<Vec<_>>()

@@ -9,7 +9,7 @@
 //!
 //! `node/src/run/paced.rs` sets the pace, and saves the position.
 
-use crate::damage::{Boundary, Piece, View};
+use crate::damage::{Boundary, LogSnapshot, SegmentPart};
 use crate::dedup::end_of_intact_keys;
 use crate::disk::{DiskFile, OpenMode};
 use crate::due::end_of_intact_times;
@@ -45,7 +45,7 @@ pub struct ScrubCursor {
     /// The next offset to check in that log.
     offset: Offset,
     /// Number of the file with that offset, and its position there. The index may only know one far before it.
-    place: Option<(u64, u64)>,
+    file_position: Option<(u64, u64)>,
     /// End of that log when the scrub reached it. A busy log must not keep the scrub from the others.
     until: Option<Offset>,
     last_bytes: u64,
@@ -88,7 +88,7 @@ impl Store {
         let mut next = first_log(cursor.log.map_or(Bound::Unbounded, Bound::Included));
         while let Some((tp, log)) = &next {
             if cursor.log.replace(*tp) != Some(*tp) {
-                (cursor.offset, cursor.place, cursor.until) = (Offset::ZERO, None, None);
+                (cursor.offset, cursor.file_position, cursor.until) = (Offset::ZERO, None, None);
             }
             if cursor.last_bytes >= budget_bytes.max(1) || opens_left == 0 {
                 return found;
@@ -111,18 +111,21 @@ impl Store {
 impl PartitionLog {
     /// Checks batches of one segment. `false`: this round has finished the log.
     fn scrub(self: &Arc<Self>, cursor: &mut ScrubCursor, budget: u64) -> bool {
-        let inner = self.lock();
-        if cursor.offset < inner.start {
-            (cursor.offset, cursor.place) = (inner.start, None);
+        let state = self.lock();
+        if cursor.offset < state.start {
+            (cursor.offset, cursor.file_position) = (state.start, None);
         }
-        let is_due = cursor.offset < *cursor.until.get_or_insert(inner.end) && inner.usable().is_ok();
-        let Some(segment) = inner.segment_of(cursor.offset).filter(|_| is_due) else { return false };
-        let has_position =
-            cursor.offset == segment.base || cursor.place.is_some_and(|(number, _)| number == segment.number);
-        let view =
-            inner.partial_view(self.topic_partition(), [segment].into(), !segment.closed && !has_position);
-        drop(inner);
-        match self.scrub_segment(&view, &segment, cursor, budget) {
+        let is_due = cursor.offset < *cursor.until.get_or_insert(state.end) && state.usable().is_ok();
+        let Some(segment) = state.segment_of(cursor.offset).filter(|_| is_due) else { return false };
+        let has_position = cursor.offset == segment.base
+            || cursor.file_position.is_some_and(|(number, _)| number == segment.number);
+        let snapshot = state.partial_snapshot(
+            self.topic_partition(),
+            [segment].into(),
+            !segment.closed && !has_position,
+        );
+        drop(state);
+        match self.scrub_segment(&snapshot, &segment, cursor, budget) {
             Ok(()) if cursor.offset == segment.end => self.scrub_caches(&segment, cursor),
             Ok(()) => {}
             Err(fault) => {
@@ -130,7 +133,7 @@ impl PartitionLog {
                     self.note_unreadable(&mut self.lock(), from, &error);
                 }
                 // The rest of the segment is read in the next round.
-                (cursor.offset, cursor.place) = (segment.end, None);
+                (cursor.offset, cursor.file_position) = (segment.end, None);
             }
         }
         true
@@ -139,36 +142,36 @@ impl PartitionLog {
     /// Moves the cursor past the checked batches.
     fn scrub_segment(
         self: &Arc<Self>,
-        view: &View,
+        snapshot: &LogSnapshot,
         segment: &Segment,
         cursor: &mut ScrubCursor,
         budget: u64,
     ) -> Result<(), StorageFault> {
         let shared = &self.shared;
-        let tp = view.tp;
+        let tp = snapshot.tp;
         let from = cursor.offset;
         let opened = shared.disk.open_without_spares(&segment_path(shared, tp, segment), OpenMode::Read);
         let file = match opened.map_err(|error| read_fault(shared, error, from)) {
             Err(StorageFault::Damaged(_)) => None,
             opened => Some(opened?),
         };
-        let walk = view.walk(shared, *segment).in_file(file.clone());
-        let begin = match cursor.place {
+        let walk = snapshot.walk(shared, *segment).in_file(file.clone());
+        let begin = match cursor.file_position {
             // The bytes of a segment never change, and no other file of the partition gets its number.
             Some((number, position)) if number == segment.number => Boundary { offset: from, position },
             _ => walk.before(from),
         };
-        let walked = walk.run(begin, |piece| {
-            let Piece::Batch(header, batch) = piece else { return ControlFlow::Continue(()) };
+        let walked = walk.run(begin, |part| {
+            let SegmentPart::Batch(header, batch) = part else { return ControlFlow::Continue(()) };
             cursor.last_bytes += batch.len() as u64;
             match cursor.last_bytes < budget || header.next_offset() <= from {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
             }
         });
-        let found = view.take_found();
-        for hole in &found {
-            self.confirm(segment, hole.from.offset)?;
+        let found = snapshot.take_found();
+        for range in &found {
+            self.confirm(segment, range.from.offset)?;
         }
         // Without the index the walk may have skipped too much. The damage has closed the segment, which has one now.
         if !found.is_empty() && !segment.closed && self.lock().segment_of(from).is_some_and(|it| it.closed) {
@@ -181,16 +184,16 @@ impl PartitionLog {
             let kept = if segment.closed { 0 } else { end.position % PAGE_BYTES };
             release_range(&*file, begin.position..end.position - kept);
         }
-        (cursor.offset, cursor.place) = (end.offset, Some((segment.number, end.position)));
+        (cursor.offset, cursor.file_position) = (end.offset, Some((segment.number, end.position)));
         Ok(())
     }
 
     /// Notes damage that the file with a segment's name has at `offset`, unless the store still has an intact one open.
     fn confirm(self: &Arc<Self>, segment: &Segment, offset: Offset) -> Result<(), StorageFault> {
         let is_unnoted = || {
-            let inner = self.lock();
-            inner.segment_of(offset).is_some_and(|listed| listed.number == segment.number)
-                && inner.damage.after(offset).first().is_none_or(|hole| offset < hole.from.offset)
+            let state = self.lock();
+            state.segment_of(offset).is_some_and(|listed| listed.number == segment.number)
+                && state.damage.after(offset).first().is_none_or(|range| offset < range.from.offset)
         };
         if is_unnoted() {
             self.locate(offset, false)?;
@@ -214,15 +217,15 @@ impl PartitionLog {
         if !segment.closed {
             // The other files are still being written.
             if !has_index && shared.disk.exists(&path).unwrap_or(false) && self.prepare_append().is_ok() {
-                let mut inner = self.lock();
-                if inner.usable().is_ok() {
-                    inner.indexed = 0;
-                    inner.save_index(shared, tp);
+                let mut state = self.lock();
+                if state.usable().is_ok() {
+                    state.indexed = 0;
+                    state.save_index(shared, tp);
                 }
             }
             return;
         }
-        if !has_index && self.lock().damage.holes.is_empty() {
+        if !has_index && self.lock().damage.ranges.is_empty() {
             shared.forget_indexes((tp, segment.number));
             // Both note the damage that they meet. The first also stores the transactions.
             let _ = self.aborted(segment.base..segment.end);

@@ -1,7 +1,7 @@
 //! One file of a log: whole batches back to back, and nothing else. Its index (see [`crate::index`]) may be
 //! next to it and can always be rebuilt.
 //!
-//! Names: `logs/<topic id>-<partition>/<base offset>-<number>.log`. The number (see [`crate::numbers`]) counts the
+//! Names: `logs/<topic id>-<partition>/<base offset>-<number>.log`. The number (see [`crate::file_numbers`]) counts the
 //! files of a log and never repeats: a truncation does not overwrite a file but continues in a new one, which may
 //! have the same base offset as an earlier one.
 //!
@@ -12,7 +12,7 @@
 //! end the process.
 
 use crate::disk::DiskFile;
-use crate::numbers;
+use crate::file_numbers;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,27 +47,27 @@ pub struct Segment {
 }
 
 impl Segment {
-    pub fn new(base: Offset, number: u64, now_ms: i64) -> Self {
+    pub fn new(base: Offset, number: u64, wall_ms: i64) -> Self {
         Segment {
             base,
             number,
             bytes: 0,
             end: base,
             max_timestamp: -1,
-            first_append_ms: now_ms,
-            newest_append_ms: now_ms,
+            first_append_ms: wall_ms,
+            newest_append_ms: wall_ms,
             closed: false,
         }
     }
 
     /// Records a batch that was written at its end.
-    pub fn append(&mut self, header: &BatchHeader, now_ms: i64) {
+    pub fn append(&mut self, header: &BatchHeader, wall_ms: i64) {
         assert_eq!(header.base_offset(), self.end, "batches are contiguous");
         self.max_timestamp = self.max_timestamp.max(header.max_timestamp());
         if self.bytes == 0 {
-            self.first_append_ms = now_ms;
+            self.first_append_ms = wall_ms;
         }
-        self.newest_append_ms = self.newest_append_ms.max(now_ms);
+        self.newest_append_ms = self.newest_append_ms.max(wall_ms);
         self.bytes += header.size_in_bytes() as u64;
         self.end = header.next_offset();
     }
@@ -78,7 +78,7 @@ impl Segment {
             && self.base <= self.end
             && (self.bytes == 0) == (self.base == self.end)
             && self.bytes <= i64::MAX as u64
-            && numbers::is_sound(self.number)
+            && file_numbers::is_sound(self.number)
     }
 }
 
@@ -125,7 +125,7 @@ pub fn parse_segment_name(name: &str) -> Option<(Offset, u64)> {
     if base.len() != 20 || number.len() < 8 || number.len() > 8 && number.starts_with('0') {
         return None;
     }
-    let number = number.parse().ok().filter(|number| numbers::is_sound(*number))?;
+    let number = number.parse().ok().filter(|number| file_numbers::is_sound(*number))?;
     Some((Offset(base.parse().ok()?), number))
 }
 

@@ -1,7 +1,7 @@
 //! State shared by the logs of a store, its workers and the [`Store`](crate::Store) itself.
 
 use crate::cache::CacheBudget;
-use crate::checkpoint::{self, Progress};
+use crate::checkpoint::{self, CheckpointState};
 use crate::compaction::Compaction;
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskLock};
@@ -10,7 +10,7 @@ use crate::high_watermarks::SavedHighWatermarks;
 use crate::index::{IndexCache, SparseIndex};
 use crate::journal::{JOURNAL, Journal, JournalFiles};
 use crate::log::{PartitionLog, Pipes};
-use crate::reclaim::{self, Reclaim};
+use crate::reclaim::{self, Reclaimer};
 use crate::segment::{LOGS, log_dir};
 use crate::space::Space;
 use crate::transactions::SegmentTransactions;
@@ -80,7 +80,7 @@ pub(crate) struct Logs {
 
 /// State shared by the logs, the workers and the store.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct StoreState {
     pub disk: Arc<dyn Disk>,
     pub root: PathBuf,
     pub config: StoreConfig,
@@ -90,7 +90,7 @@ pub(crate) struct Shared {
     pub journal_files: JournalFiles,
     pub files: FileCache,
     pub pipes: Pipes,
-    pub reclaim: Reclaim,
+    pub reclaim: Reclaimer,
     pub indexes: IndexCache<SparseIndex>,
     pub aborted: IndexCache<SegmentTransactions>,
     pub cache: Arc<CacheBudget>,
@@ -102,9 +102,9 @@ pub(crate) struct Shared {
     /// Held while idempotency keys of all logs are dropped to make room.
     pub making_room: Mutex<()>,
     /// Held while `logs/directory.id` is checked and written.
-    pub mending_identity: Mutex<()>,
+    pub repairing_identity: Mutex<()>,
     /// Held while a checkpoint is taken.
-    pub checkpointing: Mutex<Progress>,
+    pub checkpointing: Mutex<CheckpointState>,
     /// Number of threads that take a checkpoint without pauses, or wait for that lock to do so.
     pub checkpoint_callers: AtomicU64,
     pub logs: Mutex<Logs>,
@@ -115,7 +115,7 @@ pub(crate) struct Shared {
     /// Time from which retention uses the records' timestamps, ms since the Unix epoch. For segments begun
     /// earlier it uses the times of the appends.
     pub timestamps_count_from_ms: AtomicI64,
-    /// Whether ages may count by the times that callers pass (see [`crate::time`]).
+    /// Whether ages may be computed from the times that callers pass (see [`crate::time`]).
     pub time_known: AtomicBool,
     /// See [`crate::Store::set_uptime`].
     pub uptime_ms: AtomicI64,
@@ -143,8 +143,8 @@ pub(crate) struct Shared {
     pub lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
 
-/// State of the store at its start, for [`Shared::new`].
-pub(crate) struct SharedParts {
+/// State of the store at its start, for [`StoreState::new`].
+pub(crate) struct InitialState {
     pub directory_id: Uuid,
     pub incarnation: u32,
     pub journal: Journal,
@@ -154,17 +154,22 @@ pub(crate) struct SharedParts {
     pub time_known: bool,
 }
 
-impl Shared {
+impl StoreState {
     /// Drops the cached indexes of a segment that was cut or removed.
     pub fn forget_indexes(&self, key: FileKey) {
         self.indexes.forget(key);
         self.aborted.forget(key);
     }
 
-    pub fn new(disk: Arc<dyn Disk>, root: &Path, config: StoreConfig, parts: SharedParts) -> Arc<Shared> {
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        config: StoreConfig,
+        parts: InitialState,
+    ) -> Arc<StoreState> {
         let pipes = Pipes::new(config.open_files_max);
         let uncached_files_max = reclaim::files_max(config.open_files_max) + pipes.max();
-        Arc::new(Shared {
+        Arc::new(StoreState {
             root: root.to_owned(),
             directory_id: parts.directory_id,
             incarnation: parts.incarnation,
@@ -172,7 +177,7 @@ impl Shared {
             journal_files: parts.journal_files,
             files: FileCache::new(config.open_files_max.saturating_sub(uncached_files_max)),
             pipes,
-            reclaim: Reclaim::default(),
+            reclaim: Reclaimer::default(),
             indexes: IndexCache::default(),
             aborted: IndexCache::default(),
             cache: Arc::new(CacheBudget::new(config.tail_cache_bytes)),
@@ -180,7 +185,7 @@ impl Shared {
             volumes: parts.volumes,
             compaction: Compaction::default(),
             meters: Default::default(),
-            checkpointing: Mutex::new(Progress::new(parts.checkpoint_sequence)),
+            checkpointing: Mutex::new(CheckpointState::new(parts.checkpoint_sequence)),
             checkpoint_callers: AtomicU64::new(0),
             logs: Mutex::default(),
             directories: Mutex::default(),
@@ -205,7 +210,7 @@ impl Shared {
             disk,
             dedup: crate::dedup::KeyBudget::new(config.dedup_keys_max),
             making_room: Mutex::new(()),
-            mending_identity: Mutex::new(()),
+            repairing_identity: Mutex::new(()),
             config,
         })
     }
@@ -254,12 +259,12 @@ impl Shared {
         self.write_failure.lock().take()
     }
 
-    /// Whether the volume with the logs is there.
+    /// Whether the volume with the logs is mounted.
     pub fn has_logs(&self) -> bool {
         self.disk.exists(&self.root.join(LOGS).join(IDENTITY)).unwrap_or(false)
     }
 
-    /// Whether the volume with the journal is there.
+    /// Whether the volume with the journal is mounted.
     pub fn has_journal(&self) -> bool {
         self.disk.exists(&self.root.join(JOURNAL).join(IDENTITY)).unwrap_or(false)
     }
@@ -284,14 +289,14 @@ impl Shared {
         self.request_routine_checkpoint();
     }
 
-    /// Whether somebody waits for the next checkpoint, or for its worker.
+    /// Whether a caller waits for the next checkpoint, or for its worker.
     pub fn is_checkpoint_urgent(&self) -> bool {
         self.requested.urgent.load(Ordering::Acquire)
             || self.requested.intervals.load(Ordering::Acquire)
             || self.checkpoint_callers.load(Ordering::Relaxed) > 0
     }
 
-    /// Asks for a checkpoint for which nobody waits, so that it may take its time.
+    /// Asks for a checkpoint for which no caller waits, so that it may take its time.
     pub fn request_routine_checkpoint(&self) {
         self.wake_background(&self.requested.checkpoint);
     }

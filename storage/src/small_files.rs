@@ -1,11 +1,12 @@
-//! The scrub of the store's files other than segments and journal. Only a start reads them, so without it one copy could be
-//! bad for months until the other fails too. The running store knows their contents, and writes them again.
+//! The scrub of the store's files other than segments and journal. Only a start reads them, so without the scrub one
+//! copy could be bad for months until the other fails too. The running store knows their contents, and writes them
+//! again.
 
 use crate::disk::{Disk, OpenMode, is_device_error};
 use crate::journal::{self, JOURNAL, JournalEnd};
 use crate::recovery::LOCK;
 use crate::segment::LOGS;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::store::Store;
 use crate::{checkpoint, high_watermarks, volumes};
 use std::io;
@@ -65,7 +66,7 @@ impl Store {
     }
 }
 
-fn check_checkpoint(shared: &Shared) {
+fn check_checkpoint(shared: &StoreState) {
     // A checkpoint that runs meanwhile replaces both files anyway.
     let written = || shared.checkpointing.try_lock().and_then(|progress| progress.written);
     let Some(expected) = written() else { return };
@@ -78,7 +79,7 @@ fn check_checkpoint(shared: &Shared) {
 }
 
 /// The lock of a deleted file keeps no other process out.
-fn check_lock(shared: &Shared) {
+fn check_lock(shared: &StoreState) {
     let path = shared.root.join(LOCK);
     if matches!(shared.disk.exists(&path), Ok(false))
         && let Some(held) = shared.lock.lock().as_mut()
@@ -90,22 +91,22 @@ fn check_lock(shared: &Shared) {
 }
 
 /// Writes `logs/directory.id` again if it is damaged or gone, while the directory of a log shows that the volume is there.
-pub(crate) fn check_identity_of_logs(shared: &Shared) -> io::Result<()> {
+pub(crate) fn check_identity_of_logs(shared: &StoreState) -> io::Result<()> {
     // The scrub and a checkpoint must not write the file at the same time.
-    let _turn = shared.mending_identity.lock();
+    let _turn = shared.repairing_identity.lock();
     let disk = &*shared.disk;
-    volumes::mend(disk, &shared.root.join(LOGS), shared.directory_id, || {
+    volumes::repair(disk, &shared.root.join(LOGS), shared.directory_id, || {
         volumes::holds_logs(disk, &shared.root)
     })
 }
 
-fn check_volumes(shared: &Shared) -> io::Result<()> {
+fn check_volumes(shared: &StoreState) -> io::Result<()> {
     let disk = &*shared.disk;
     let root = &shared.root;
     let directory = shared.directory_id;
     let has_end = || JournalEnd::read(disk, root, directory).is_some();
     check_identity_of_logs(shared)?;
-    volumes::mend(disk, &root.join(JOURNAL), directory, || volumes::holds_journal(disk, root, directory))?;
+    volumes::repair(disk, &root.join(JOURNAL), directory, || volumes::holds_journal(disk, root, directory))?;
     // The first read may have met a write.
     if !has_end() && !has_end() && shared.has_journal() {
         report_damage(&JournalEnd::path(root));

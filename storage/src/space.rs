@@ -1,7 +1,7 @@
 //! Free disk space: appends are refused while less than the reserve is left.
 
 use crate::error::AppendError;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Whether the disk has room for appends.
@@ -52,7 +52,7 @@ impl Space {
     }
 }
 
-impl Shared {
+impl StoreState {
     /// Checks whether `bytes` may be appended now.
     pub fn admit(&self, bytes: usize) -> Result<(), AppendError> {
         if self.is_failed() || self.is_stopped() {
@@ -91,7 +91,7 @@ impl Shared {
         self.space.full.load(Ordering::Relaxed)
     }
 
-    /// The last measurement. Asks the disk nothing.
+    /// The last measurement. Does no I/O.
     pub fn space(&self) -> StoreSpace {
         StoreSpace {
             total_bytes: self.space.total_bytes.load(Ordering::Relaxed),

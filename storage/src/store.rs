@@ -6,13 +6,13 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::error::{BindError, OpenError};
 use crate::journal::{BulkWorker, JournalWriter, NewEntry, Op, Seq, WriteBack};
-use crate::log::{Health, LogRecord, PartitionLog};
+use crate::log::{LogRecord, LogStatus, PartitionLog};
 use crate::meta::Meta;
-use crate::reclaim::Reclaim;
+use crate::reclaim::Reclaimer;
 use crate::recovery::{self, RecoveryReport};
 use crate::scrub_progress::{self, ScrubProgress};
 use crate::segment::log_dir_name;
-use crate::shared::{Garbage, Logs, Shared};
+use crate::shared::{Garbage, Logs, StoreState};
 use crate::small_files::report_damage;
 use crate::space::{DiskState, StoreSpace};
 use crate::worker::{Waker, WorkerHost};
@@ -28,7 +28,7 @@ use uuid::Uuid;
 /// A node's storage. The workers of the host it was opened with write to its files, so stop and drop that
 /// host before opening the directory again.
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     meta: Mutex<Meta>,
     clean_epoch: Option<BrokerEpoch>,
     pub(crate) scrub_progress: Mutex<ScrubProgress>,
@@ -55,7 +55,7 @@ impl Store {
         Meta::exists(disk, root).map(|exists| !exists)
     }
 
-    /// Opens the directory, or creates it, and recovers its logs. `now_ms` becomes the append time of batches
+    /// Opens the directory, or creates it, and recovers its logs. `wall_ms` becomes the append time of batches
     /// recovered from the journal. It is [`TIME_UNKNOWN`](crate::TIME_UNKNOWN) while the wall clock may be wrong;
     /// then [`set_time`](Self::set_time) dates them later.
     pub fn open(
@@ -63,10 +63,10 @@ impl Store {
         dir: &Path,
         config: StoreConfig,
         host: &dyn WorkerHost,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<(Arc<Store>, RecoveryReport), OpenError> {
         let recovery::OpenedStore { shared, meta, clean_epoch, lock, next_group, report } =
-            recovery::open(disk, dir, config, now_ms)?;
+            recovery::open(disk, dir, config, wall_ms)?;
         *shared.lock.lock() = Some(lock);
         shared.measure_space();
         for log in shared.all_logs() {
@@ -81,7 +81,7 @@ impl Store {
         let background = host.spawn(Box::new(CheckpointWorker::new(shared.clone())));
         assert!(shared.background.set(background).is_ok(), "a store is opened once");
         shared.compaction.set_waker(host.spawn(Box::new(CompactionWorker::new(shared.clone()))));
-        Reclaim::start(&shared, host);
+        Reclaimer::start(&shared, host);
         Ok((Arc::new(store), report))
     }
 
@@ -233,24 +233,24 @@ impl Store {
         let mut logs = self.shared.logs.lock();
         let Some(log) = logs.open.remove(&tp) else { return false };
         self.shared.high_watermarks.forget(tp);
-        let mut inner = log.lock();
-        inner.health = Health::Deleted;
+        let mut state = log.lock();
+        state.status = LogStatus::Deleted;
         self.shared.suspects.lock().remove(&tp);
-        inner.cache.clear(&self.shared.cache);
-        for segment in &inner.segments {
+        state.cache.clear(&self.shared.cache);
+        for segment in &state.segments {
             self.shared.files.forget(&(tp, segment.number));
             self.shared.forget_indexes((tp, segment.number));
         }
-        logs.next_number = logs.next_number.max(inner.numbers_end());
+        logs.next_number = logs.next_number.max(state.numbers_end());
         mark(&mut logs);
         // Replay would remove the files of a log that is set aside. After a crash before the checkpoint, it is open again.
         if logs.quarantining.contains(&tp) {
             self.shared.journal.release_log(tp);
         } else {
-            self.shared.journal.push(NewEntry::plain(tp, inner.applied_seq.clone(), Op::Delete));
+            self.shared.journal.push(NewEntry::plain(tp, state.applied_seq.clone(), Op::Delete));
         }
-        let segments: Vec<_> = inner.segments.drain(..).collect();
-        drop(inner);
+        let segments: Vec<_> = state.segments.drain(..).collect();
+        drop(state);
         if !logs.quarantining.contains(&tp) {
             // Segments are removed one by one, since the directory name may be in use again by then.
             for segment in segments {
@@ -297,12 +297,12 @@ impl Store {
         self.shared.measure_space()
     }
 
-    /// Space of the disk at the last [`Store::disk_state`]. Asks the disk nothing, so that it never waits.
+    /// Space of the disk at the last [`Store::disk_state`]. Does no I/O, so it never waits.
     pub fn space(&self) -> StoreSpace {
         self.shared.space()
     }
 
-    /// Whether appends are refused for lack of space, as far as known. Asks the disk nothing.
+    /// Whether appends are refused for lack of space, as far as known. Does no I/O.
     pub fn is_full(&self) -> bool {
         self.shared.is_full()
     }
@@ -317,8 +317,8 @@ impl Store {
         self.shared.journal.pending_bytes()
     }
 
-    /// Sets a function that follows the flush listeners of each group of the journal and of each checkpoint, on their
-    /// thread. It can pass on at once what they have gathered.
+    /// Sets a function that runs after the flush listeners of each group of the journal and of each checkpoint, on
+    /// their thread. It can forward the results of all these listeners in one step.
     ///
     /// # Panics
     /// If one is set already.
@@ -360,7 +360,7 @@ impl Store {
         self.shared.request_checkpoint();
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<StoreState> {
         &self.shared
     }
 }

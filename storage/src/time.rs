@@ -5,14 +5,14 @@
 //! time [`TIME_UNKNOWN`], which is beyond all others, and nothing has an age. Once the time is known, these appends
 //! are dated to the present, but not before the newest append that the log had at the start.
 //!
-//! A known time may be in the future because the clocks were ahead then, or because they are behind now. Those of this
-//! process are dated to the present, so that a clock that was ahead does not stop compaction; when the clocks are set
-//! forward, they move along. Those from before the start stay as they are: if the clocks are behind for hours after a
-//! power failure, old records must not seem to be from that time once the clocks are set. So a record may count as
+//! A known time may be in the future because the clocks were ahead then, or because they are behind now. Times from
+//! this process are dated to the present, so that a clock that was ahead does not stop compaction; when the clocks are
+//! set forward, they move along. Times from before the start stay as they are: if the clocks are behind for hours after
+//! a power failure, old records must not seem to be from that time once the clocks are set. So a record may count as
 //! younger than it is, not as older.
 
-use crate::log::{Inner, LogRecord, PartitionLog};
-use crate::shared::Shared;
+use crate::log::{LogRecord, LogState, PartitionLog};
+use crate::shared::StoreState;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
 use strandline_record::Offset;
@@ -21,8 +21,8 @@ use strandline_record::Offset;
 pub const TIME_UNKNOWN: i64 = i64::MAX;
 
 /// Returns how long ago something happened. While either time is unknown, it happened just now.
-pub fn age_ms(now_ms: i64, at_ms: i64) -> i64 {
-    if now_ms == TIME_UNKNOWN { 0 } else { now_ms.saturating_sub(at_ms).max(0) }
+pub fn age_ms(wall_ms: i64, at_ms: i64) -> i64 {
+    if wall_ms == TIME_UNKNOWN { 0 } else { wall_ms.saturating_sub(at_ms).max(0) }
 }
 
 /// The times that a log had before this process dated anything.
@@ -49,13 +49,13 @@ impl RestoredTimes {
 impl Store {
     /// Tells the store the time, ms since the Unix epoch, or `None` while this node's clock may be wrong. Call it
     /// about every second. Other calls pass the wall clock as it is; it counts only while the time is known.
-    pub fn set_time(&self, now_ms: Option<i64>) {
+    pub fn set_time(&self, wall_ms: Option<i64>) {
         let shared = self.shared();
-        let knew = shared.time_known.swap(now_ms.is_some(), Ordering::AcqRel);
-        let Some(now_ms) = now_ms.filter(|_| !knew) else { return };
-        shared.all_logs().iter().for_each(|log| log.date_from_future(now_ms));
+        let knew = shared.time_known.swap(wall_ms.is_some(), Ordering::AcqRel);
+        let Some(wall_ms) = wall_ms.filter(|_| !knew) else { return };
+        shared.all_logs().iter().for_each(|log| log.date_from_future(wall_ms));
         // Unknown until now if the directory is that of a version which knew only the times of appends.
-        let from_ms = self.newest_append_ms().unwrap_or(0).max(now_ms).saturating_add(1);
+        let from_ms = self.newest_append_ms().unwrap_or(0).max(wall_ms).saturating_add(1);
         let count_from_ms = &shared.timestamps_count_from_ms;
         let _ = count_from_ms.compare_exchange(TIME_UNKNOWN, from_ms, Ordering::AcqRel, Ordering::Acquire);
     }
@@ -73,38 +73,38 @@ impl Store {
     /// there are no records.
     pub fn newest_append_ms(&self) -> Option<i64> {
         let newest = |log: &std::sync::Arc<PartitionLog>| {
-            let inner = log.lock();
-            inner.newest_append_ms().or((!inner.segments.is_empty()).then_some(0))
+            let state = log.lock();
+            state.newest_append_ms().or((!state.segments.is_empty()).then_some(0))
         };
         self.shared().all_logs().iter().filter_map(newest).max()
     }
 }
 
-impl Shared {
-    /// The present time, as far as ages may count by it.
-    pub fn time(&self, now_ms: i64) -> i64 {
-        if self.time_known.load(Ordering::Acquire) { now_ms } else { TIME_UNKNOWN }
+impl StoreState {
+    /// Returns `wall_ms` if the time is known, and otherwise [`TIME_UNKNOWN`].
+    pub fn time(&self, wall_ms: i64) -> i64 {
+        if self.time_known.load(Ordering::Acquire) { wall_ms } else { TIME_UNKNOWN }
     }
 }
 
 impl PartitionLog {
-    fn date_from_future(&self, now_ms: i64) {
-        self.lock().date_from_future(now_ms);
+    fn date_from_future(&self, wall_ms: i64) {
+        self.lock().date_from_future(wall_ms);
     }
 }
 
-impl Inner {
-    /// Dates what has no time to the present, and what was appended since the start and is in the future.
-    pub fn date_from_future(&mut self, now_ms: i64) {
-        let latest_ms = now_ms.max(self.restored.newest_ms);
+impl LogState {
+    /// Sets two kinds of times to the present: unknown times, and times of this process that are in the future.
+    pub fn date_from_future(&mut self, wall_ms: i64) {
+        let latest_ms = wall_ms.max(self.restored.newest_ms);
         for segment in &mut self.segments {
             segment.newest_append_ms = segment.newest_append_ms.min(latest_ms);
             // If this one is too early, the segment is only closed and compacted sooner.
-            segment.first_append_ms = segment.first_append_ms.min(now_ms);
+            segment.first_append_ms = segment.first_append_ms.min(wall_ms);
         }
-        self.dedup.date_from_future(now_ms);
-        if let Some(loaded) = &mut self.loaded {
-            loaded.producers.date_from_future(now_ms);
+        self.dedup.date_from_future(wall_ms);
+        if let Some(append_state) = &mut self.append_state {
+            append_state.producers.date_from_future(wall_ms);
         }
     }
 

@@ -1,16 +1,15 @@
 //! The file systems that hold a store. `logs/` and `journal/` may be mount points or links: a large disk for the
 //! segments, a fast one for the journal.
 //!
-//! Each of the two directories has a file with the identity of the data directory. It shows that a volume is missing
-//! or is another one. Without it, all segments would seem lost, and new ones would be written to the disk below the
-//! mount point.
+//! Each of the two directories has a file with the identity of the data directory. The file reveals a missing or wrong
+//! volume. Without it, all segments would seem lost, and new ones would be written to the disk below the mount point.
 //!
 //! If the file is missing but the directory has other contents, only the file was lost, and it is written again.
 //!
 //! Releases without these files leave existing ones alone and remove the mark from the checkpoint. A checkpoint
 //! without the mark allows a directory to be empty if it relies on nothing in it.
 
-use crate::disk::{Disk, DiskSpace, OpenMode, PatientReads, is_device_error};
+use crate::disk::{Disk, DiskSpace, OpenMode, RetryingReads, is_device_error};
 use crate::error::OpenError;
 use crate::journal::{self, JOURNAL, JournalEnd};
 use crate::segment::{LOGS, ORPHANED, parse_log_dir};
@@ -67,7 +66,7 @@ impl Volumes {
 
 /// The last checkpoint's record of a part of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedContents {
     /// It holds the identity file, or data.
     Files,
     /// It may be empty.
@@ -78,10 +77,10 @@ pub enum Expected {
 /// tells whether any of the files are there that the checkpoint relies on.
 pub fn check(
     disk: &dyn Disk,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     part: &Path,
     directory: Uuid,
-    expected: Expected,
+    expected: ExpectedContents,
     holds_files: impl FnOnce() -> io::Result<bool>,
 ) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: part.to_owned(), source };
@@ -93,8 +92,10 @@ pub fn check(
             _ => false,
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => match expected {
-            Expected::Files => !disk.exists(part).map_err(failed)? || !holds_files().map_err(failed)?,
-            Expected::Nothing => false,
+            ExpectedContents::Files => {
+                !disk.exists(part).map_err(failed)? || !holds_files().map_err(failed)?
+            }
+            ExpectedContents::Nothing => false,
         },
         // A damaged file, which is written again.
         Err(error) if is_device_error(&error) || error.kind() == io::ErrorKind::InvalidData => false,
@@ -118,8 +119,8 @@ pub fn mark(disk: &dyn Disk, root: &Path, directory: Uuid) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the identity of a running store's part again if it is damaged or gone, unless the whole volume is.
-pub fn mend(
+/// Writes the identity of a running store's part again if it is damaged or gone, unless the whole volume is gone.
+pub fn repair(
     disk: &dyn Disk,
     part: &Path,
     directory: Uuid,
@@ -128,7 +129,8 @@ pub fn mend(
     let path = part.join(IDENTITY);
     let content = encode(directory);
     if !Fingerprint::of(content.as_bytes()).differs(disk, &path)
-        || check(disk, &PatientReads::new(disk), part, directory, Expected::Files, holds_files).is_err()
+        || check(disk, &RetryingReads::new(disk), part, directory, ExpectedContents::Files, holds_files)
+            .is_err()
     {
         return Ok(());
     }
@@ -179,8 +181,13 @@ mod tests {
         disk
     }
 
-    fn look(disk: &SimDisk, directory: u128, expected: Expected, holds_files: bool) -> Result<(), OpenError> {
-        let reads = PatientReads::new(disk);
+    fn look(
+        disk: &SimDisk,
+        directory: u128,
+        expected: ExpectedContents,
+        holds_files: bool,
+    ) -> Result<(), OpenError> {
+        let reads = RetryingReads::new(disk);
         let part = Path::new(ROOT).join(LOGS);
         check(disk, &reads, &part, Uuid::from_u128(directory), expected, || Ok(holds_files))
     }
@@ -188,11 +195,11 @@ mod tests {
     #[test]
     fn a_part_that_is_missing_or_of_another_directory_is_refused() {
         let disk = empty();
-        assert!(matches!(look(&disk, 1, Expected::Files, false), Err(OpenError::NotMounted { .. })));
-        look(&disk, 1, Expected::Files, true).unwrap();
+        assert!(matches!(look(&disk, 1, ExpectedContents::Files, false), Err(OpenError::NotMounted { .. })));
+        look(&disk, 1, ExpectedContents::Files, true).unwrap();
         mark(&disk, Path::new(ROOT), Uuid::from_u128(1)).unwrap();
-        look(&disk, 1, Expected::Files, false).unwrap();
-        let other = look(&disk, 2, Expected::Files, true).unwrap_err();
+        look(&disk, 1, ExpectedContents::Files, false).unwrap();
+        let other = look(&disk, 2, ExpectedContents::Files, true).unwrap_err();
         assert!(other.to_string().contains(&Uuid::from_u128(1).to_string()), "{other}");
     }
 
@@ -207,9 +214,9 @@ mod tests {
         for at in 0..=content.len() as u64 {
             match at.checked_sub(content.len() as u64) {
                 None => disk.flip_bit(&path, at, (at % 8) as u8).unwrap(),
-                Some(_) => disk.spoil(&path, 0, None).unwrap(),
+                Some(_) => disk.make_unreadable(&path, 0, None).unwrap(),
             }
-            look(&disk, 1, Expected::Files, false).unwrap();
+            look(&disk, 1, ExpectedContents::Files, false).unwrap();
             mark();
             assert_eq!(disk.read_file(&path, BYTES_MAX).unwrap(), content);
         }

@@ -2,7 +2,7 @@
 
 use crate::common::{NOW, Node, log_config, stamped, tp};
 use crate::keyed::{
-    Keyed, LIMITS, Put, TOMBSTONES_MS, batch, config, files, headers, keyed, read_all, roll, rounds,
+    KeyedLog, LIMITS, Put, TOMBSTONES_MS, batch, config, files, headers, keyed, read_all, roll, rounds,
 };
 use strandline_record::{
     BatchHeader, Compression, LeaderEpoch, Offset, SharedBatchIter, decode_batch, filler_batch,
@@ -213,7 +213,7 @@ fn rewritten_batches_keep_codec_offsets_producer_and_timestamps() {
 #[test]
 fn a_tombstone_is_removed_when_its_retention_time_after_the_first_pass_is_over() {
     let mut it = keyed();
-    let there = |it: &Keyed| read_all(&it.log()).iter().filter(|seen| seen.key == 1).count();
+    let there = |it: &KeyedLog| read_all(&it.log()).iter().filter(|seen| seen.key == 1).count();
     it.append(&[(1, false), (2, false)], Compression::None, None).unwrap();
     it.append(&[(1, true)], Compression::None, None).unwrap();
     it.now += 10 * TOMBSTONES_MS;
@@ -419,7 +419,7 @@ fn records_are_compacted_after_the_minimum_and_before_the_maximum_lag() {
         min_dirty_ppm: 0,
     };
     let lagging = LogConfig { compaction: Some(compaction), ..config() };
-    let compacted_at = |it: &Keyed, config: &LogConfig, now| {
+    let compacted_at = |it: &KeyedLog, config: &LogConfig, now| {
         log.set_config(config.clone());
         log.set_retention_bound(log.flushed_end());
         it.node.store.maintain(Some(now), |_| true);

@@ -1,7 +1,7 @@
 //! Compaction with crashes, damage, a full disk, a log that changes, or a follower that lags.
 
 use crate::common::{NOW, Node, tp};
-use crate::keyed::{Keyed, TOMBSTONES_MS, config, files, keyed, read_all, rounds};
+use crate::keyed::{KeyedLog, TOMBSTONES_MS, config, files, keyed, read_all, rounds};
 use std::sync::Arc;
 use strandline_effort::sample;
 use strandline_record::{BatchHeader, Compression, Offset};
@@ -39,7 +39,7 @@ fn damage_found_by_a_pass_is_a_range_and_drops_nothing() {
         assert!(before.iter().all(|name| files(&disk, "log").contains(name)), "{damage}: the bytes are kept");
         it.compact().unwrap();
         assert_eq!(it.node.store.compaction_stats().passes, 0, "compaction waits for the repair");
-        crate::mending::mend(&log, &peer.log(0), false).unwrap();
+        crate::range_repair::repair_from_source(&log, &peer.log(0), false).unwrap();
         it.compact().unwrap();
         assert!(it.node.store.compaction_stats().passes > 0);
         it.check();
@@ -48,7 +48,7 @@ fn damage_found_by_a_pass_is_a_range_and_drops_nothing() {
 
 #[test]
 fn a_pass_ends_when_the_log_changes() {
-    type Change = fn(&Keyed);
+    type Change = fn(&KeyedLog);
     let changes: [(&str, Change); 4] = [
         ("cut", |it| assert!(it.log().truncate_to(Offset(30)).unwrap() <= Offset(30))),
         ("begun again", |it| it.log().reset_to(Offset(7)).unwrap()),
@@ -61,7 +61,7 @@ fn a_pass_ends_when_the_log_changes() {
             let mut it = keyed();
             rounds(&mut it, 0..5, 20);
             it.log().set_retention_bound(it.log().flushed_end());
-            let turn = |it: &Keyed, look| {
+            let turn = |it: &KeyedLog, look| {
                 it.node.store.compact(NOW, 500, look);
                 it.node.host.run_named("compaction").unwrap();
             };
@@ -182,7 +182,7 @@ fn an_unjournaled_log_is_unchanged_when_the_process_dies_during_compaction() {
 
 #[test]
 fn a_crash_anywhere_in_compacting_leaves_the_old_or_the_new_state() {
-    let script = |it: &mut Keyed| -> Option<()> {
+    let script = |it: &mut KeyedLog| -> Option<()> {
         for round in 0..3 {
             for n in 0..14u8 {
                 let codec = Compression::from_id(n % 5).expect("a codec");
@@ -199,7 +199,7 @@ fn a_crash_anywhere_in_compacting_leaves_the_old_or_the_new_state() {
         it.checkpoint()
     };
     let plain = SimDisk::new(0);
-    let mut it = Keyed::open(&plain).unwrap();
+    let mut it = KeyedLog::open(&plain).unwrap();
     script(&mut it).expect("nothing fails without a crash");
     it.check();
     assert!(it.node.store.compaction_stats().segments_replaced > 5);
@@ -207,7 +207,7 @@ fn a_crash_anywhere_in_compacting_leaves_the_old_or_the_new_state() {
     for crash_at in sample(0..operations) {
         let disk = SimDisk::new(crash_at * 7919);
         disk.set_crash_at_op(crash_at);
-        let Some(mut it) = Keyed::open(&disk) else { continue };
+        let Some(mut it) = KeyedLog::open(&disk) else { continue };
         let _ = script(&mut it);
         assert!(disk.is_crashed(), "operation {crash_at} is reached");
         let flushed = it.node.store.get(tp(0)).map_or(Offset::ZERO, |log| log.flushed_end());

@@ -1,7 +1,7 @@
 //! Compares a compacted log with what was written to it, for arbitrary appends, compactions and ends of the
 //! process.
 
-use crate::keyed::Keyed;
+use crate::keyed::KeyedLog;
 use proptest::prelude::*;
 use strandline_effort::quick_or_whole;
 use strandline_record::{Compression, Offset};
@@ -62,7 +62,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn apply(mut it: Keyed, op: &Op) -> Keyed {
+fn apply(mut it: KeyedLog, op: &Op) -> KeyedLog {
     const GOES_ON: &str = "nothing fails on this disk";
     match op {
         Op::Append { keys, codec, producer } => {
@@ -125,7 +125,7 @@ fn apply(mut it: Keyed, op: &Op) -> Keyed {
     it
 }
 
-fn power_loss(it: Keyed) -> Keyed {
+fn power_loss(it: KeyedLog) -> KeyedLog {
     let flushed = it.log().flushed_end();
     let disk = it.node.disk.clone();
     disk.power_loss();
@@ -143,7 +143,7 @@ proptest! {
 
     #[test]
     fn the_last_value_of_each_key_is_always_there(seed: u64, ops in proptest::collection::vec(op(), 1..120)) {
-        let mut it = Keyed::open(&SimDisk::new(seed)).expect("a fresh disk opens");
+        let mut it = KeyedLog::open(&SimDisk::new(seed)).expect("a fresh disk opens");
         for op in &ops {
             it = apply(it, op);
         }

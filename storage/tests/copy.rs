@@ -1,7 +1,7 @@
 //! Appending records of another cluster, keeping records for the way back, and keeping those that a rewind cuts.
 
 use crate::common::*;
-use crate::transactional::Transactional;
+use crate::transactional::TransactionalLog;
 use bytes::Bytes;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ fn retention_waits_for_the_way_back() {
 #[test]
 fn cut_records_survive_a_power_loss_without_markers_and_aborted_records() {
     for seed in 0..8 {
-        let mut it = Transactional::open(seed, LogConfig { segment_bytes: 200, ..log_config() });
+        let mut it = TransactionalLog::open(seed, LogConfig { segment_bytes: 200, ..log_config() });
         it.write(None, &[(1, false), (2, false)]);
         it.write(Some(1), &[(1, false)]);
         it.write(Some(2), &[(2, false)]);

@@ -3,17 +3,19 @@
 //! never a third one, and nothing flushed may be missing. The quick form tries a sample of the operations.
 
 use crate::common;
-use crate::common::{COMMIT_MODE, DiskCrashed, Modelled, NOW, Node, batch, check_consistent, log_config, tp};
+use crate::common::{
+    COMMIT_MODE, DiskCrashed, ModelledStore, NOW, Node, batch, check_consistent, log_config, tp,
+};
 use strandline_effort::sample;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::CommitMode;
 use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 
-type Script = fn(&mut Modelled) -> Result<(), DiskCrashed>;
+type Script = fn(&mut ModelledStore) -> Result<(), DiskCrashed>;
 
 /// Appends, rolls and checkpoints, until journal files are reused.
-fn journal_reuse(it: &mut Modelled) -> Result<(), DiskCrashed> {
+fn journal_reuse(it: &mut ModelledStore) -> Result<(), DiskCrashed> {
     for round in 0..9 {
         for log in 0..2 {
             it.append(log, 2, 700)?;
@@ -29,7 +31,7 @@ fn journal_reuse(it: &mut Modelled) -> Result<(), DiskCrashed> {
 }
 
 /// Truncations above and below what a checkpoint lists, over several segments, with appends after each.
-fn truncation(it: &mut Modelled) -> Result<(), DiskCrashed> {
+fn truncation(it: &mut ModelledStore) -> Result<(), DiskCrashed> {
     for _ in 0..6 {
         it.append(0, 3, 400)?;
     }
@@ -51,7 +53,7 @@ fn truncation(it: &mut Modelled) -> Result<(), DiskCrashed> {
 }
 
 /// The log start moves, by request and by retention, and the log is reset.
-fn start_and_reset(it: &mut Modelled) -> Result<(), DiskCrashed> {
+fn start_and_reset(it: &mut ModelledStore) -> Result<(), DiskCrashed> {
     for _ in 0..8 {
         it.append(0, 2, 600)?;
         it.append(1, 2, 600)?;
@@ -74,7 +76,7 @@ fn start_and_reset(it: &mut Modelled) -> Result<(), DiskCrashed> {
 }
 
 /// Logs are deleted and created again with the same name.
-fn delete_and_create(it: &mut Modelled) -> Result<(), DiskCrashed> {
+fn delete_and_create(it: &mut ModelledStore) -> Result<(), DiskCrashed> {
     for log in 0..3 {
         it.append(log, 2, 1600)?;
         it.append(log, 2, 1600)?;
@@ -95,7 +97,7 @@ fn delete_and_create(it: &mut Modelled) -> Result<(), DiskCrashed> {
 }
 
 fn run_to_crash(disk: &SimDisk, script: Script) -> Option<std::collections::BTreeMap<i32, common::History>> {
-    let mut it = Modelled::open(disk).ok()?;
+    let mut it = ModelledStore::open(disk).ok()?;
     let _ = script(&mut it);
     Some(it.logs.clone())
 }
@@ -109,7 +111,7 @@ fn sweep(script: Script) {
 
 fn sweep_in_mode(script: Script) {
     let plain = SimDisk::new(0);
-    let mut it = Modelled::open(&plain).expect("it opens");
+    let mut it = ModelledStore::open(&plain).expect("it opens");
     script(&mut it).expect("nothing fails without a crash");
     let operations = plain.op_count();
     it.check_exact();
@@ -135,19 +137,19 @@ fn sweep_in_mode(script: Script) {
             if again % 2 == 0 {
                 // Only the process dies, but what the next one finds must also survive a power loss.
                 twice.crash();
-                let found = Modelled::check_recovered(&Node::open(&twice), &logs);
+                let found = ModelledStore::check_recovered(&Node::open(&twice), &logs);
                 twice.power_loss();
-                Modelled::check_recovered(&Node::open(&twice), &found);
+                ModelledStore::check_recovered(&Node::open(&twice), &found);
                 continue;
             }
             twice.power_loss();
             let node = Node::open(&twice);
-            Modelled::check_recovered(&node, &logs);
+            ModelledStore::check_recovered(&node, &logs);
         }
         let node = Node::open(&disk);
-        let logs = Modelled::check_recovered(&node, &logs);
+        let logs = ModelledStore::check_recovered(&node, &logs);
         // The store can be used afterwards.
-        let mut it = Modelled { node, logs, next_id: 1_000, epoch: 100, mixed: false };
+        let mut it = ModelledStore { node, logs, next_id: 1_000, epoch: 100, mixed: false };
         for log in 0..3 {
             it.append(log, 1, 20).expect("it continues");
         }
@@ -155,7 +157,7 @@ fn sweep_in_mode(script: Script) {
         it.check_exact();
         let logs = it.logs.clone();
         let node = Node::open(&it.node.power_loss());
-        Modelled::check_recovered(&node, &logs);
+        ModelledStore::check_recovered(&node, &logs);
     }
 }
 

@@ -2,7 +2,7 @@
 //! served.
 
 use crate::common::*;
-use crate::mending::{find_damage, mend, ranges};
+use crate::range_repair::{find_damage, ranges, repair_from_source};
 use proptest::prelude::*;
 use std::path::Path;
 use strandline_effort::quick_or_whole;
@@ -13,8 +13,8 @@ use strandline_storage::{CommitMode, OpenError, ReadError, RecoveryReport, Scrub
 
 /// Returns a store with a checkpoint and one log: ten batches of two records in several closed segments and
 /// an active one.
-fn checkpointed() -> Modelled {
-    let mut it = Modelled::open(&SimDisk::new(5)).expect("it opens");
+fn checkpointed() -> ModelledStore {
+    let mut it = ModelledStore::open(&SimDisk::new(5)).expect("it opens");
     for _ in 0..10 {
         it.append(0, 2, 500).unwrap();
     }
@@ -53,9 +53,9 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
 
     node.run();
     let node = Node::open(&node.power_loss());
-    assert_eq!((node.log(0).damaged(), ranges(&node.log(0))), (None, vec![(6, 8)]));
+    assert_eq!((node.log(0).lost_end_mark(), ranges(&node.log(0))), (None, vec![(6, 8)]));
     assert_eq!(node.store.suspect_logs(), [tp(0)]);
-    assert_eq!(mend(&node.log(0), &peer.log(0), false).unwrap().offsets, 2);
+    assert_eq!(repair_from_source(&node.log(0), &peer.log(0), false).unwrap().offsets, 2);
     node.run();
     assert_eq!(check_consistent(&Node::open(&node.power_loss()).log(0)), see(&peer.log(0)));
 }
@@ -127,7 +127,7 @@ fn a_truncation_in_front_of_a_missing_segment_lasts_although_the_checkpoint_list
 /// Writes three journal groups: for all logs, a damaged one, and for the logs in `last`. Returns the node
 /// after a power loss.
 fn with_damaged_middle(offset_in_group: u64, last: &[i32]) -> (Node, RecoveryReport) {
-    let mut it = Modelled::open(&SimDisk::new(5)).unwrap();
+    let mut it = ModelledStore::open(&SimDisk::new(5)).unwrap();
     for log in 0..4 {
         it.append(log, 1, 100).unwrap();
     }
@@ -153,7 +153,7 @@ fn with_damaged_middle(offset_in_group: u64, last: &[i32]) -> (Node, RecoveryRep
 /// Writes a journal of three groups, of which the second has version 5. Its checksum is correct if another
 /// program wrote it.
 fn journal_with_version_5(written_by_another_program: bool) -> SimDisk {
-    let mut it = Modelled::open(&SimDisk::new(5)).unwrap();
+    let mut it = ModelledStore::open(&SimDisk::new(5)).unwrap();
     for _ in 0..3 {
         it.append(0, 1, 100).unwrap();
         it.flush().unwrap();
@@ -207,9 +207,9 @@ fn damage_in_the_journal_is_not_found_again_after_the_repair() {
     COMMIT_MODE.set(CommitMode::Journal);
     let (node, report) = with_damaged_middle(64 + 20, &[0, 1, 2]);
     assert_eq!(report.damaged.len(), 2);
-    node.log(2).repair().unwrap();
+    node.log(2).truncate_lost_end().unwrap();
     let log = node.log(1);
-    let end = log.repair().unwrap();
+    let end = log.truncate_lost_end().unwrap();
     log.append_as_follower(&stamped(&batch(50, 4, 10), end.get(), 3), NOW, &[]).unwrap();
     node.host.run_named("journal").unwrap();
     let node = Node::open(&node.power_loss());
@@ -232,7 +232,7 @@ fn a_damaged_table_in_the_journal_marks_every_log_that_is_not_known_to_be_whole(
 #[test]
 fn a_torn_last_group_is_dropped_and_is_not_damage() {
     COMMIT_MODE.set(CommitMode::Journal);
-    let mut it = Modelled::open(&SimDisk::new(5)).unwrap();
+    let mut it = ModelledStore::open(&SimDisk::new(5)).unwrap();
     it.append(0, 1, 100).unwrap();
     it.flush().unwrap();
     it.append(0, 1, 6000).unwrap();
@@ -251,7 +251,7 @@ fn a_torn_last_group_is_dropped_and_is_not_damage() {
 #[test]
 fn damaged_bytes_that_the_journal_refers_to_are_damage_also_in_its_last_group() {
     COMMIT_MODE.set(CommitMode::Segments);
-    let mut it = Modelled::open(&SimDisk::new(5)).unwrap();
+    let mut it = ModelledStore::open(&SimDisk::new(5)).unwrap();
     for log in 0..2 {
         it.append(log, 1, 100).unwrap();
     }
@@ -285,7 +285,7 @@ fn a_repair_lasts_although_the_journal_still_refers_to_the_damaged_bytes() {
         let (path, _) = files(&node.disk, ".log").remove(0);
         node.disk.flip_bit(&path, size - 20, 1).unwrap();
         log.mark_damaged(Offset(cut));
-        assert_eq!(log.repair().unwrap(), Offset(cut));
+        assert_eq!(log.truncate_lost_end().unwrap(), Offset(cut));
         log.append_as_follower(&stamped(&batch(50, 4, 10), cut, 3), NOW, &[]).unwrap();
         node.host.run_named("journal").unwrap();
         drop(log);
@@ -398,7 +398,7 @@ proptest! {
         place in prop_oneof![Just("journal/"), Just("logs/"), Just(".log"), Just(".index"), Just("/data/")],
         power_loss: bool,
     ) {
-        let it = Modelled::after(seed, appends);
+        let it = ModelledStore::after(seed, appends);
         let logs = it.logs.clone();
         let disk = if power_loss { it.node.power_loss() } else { it.node.kill() };
         disk.rot(place, flips);
@@ -409,7 +409,7 @@ proptest! {
         };
         for (n, history) in &logs {
             let Some(log) = node.store.get(tp(*n)) else { continue };
-            log.repair().unwrap();
+            log.truncate_lost_end().unwrap();
             // The records before the first range must be the written ones; `ranges_model` checks those after it.
             if let Some((from, _)) = find_damage(&log).first() {
                 log.truncate_to(Offset(*from)).unwrap();

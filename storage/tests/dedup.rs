@@ -43,8 +43,8 @@ pub fn batch(keys: &[&str], stamp: Option<(i64, i32)>, codec: Compression) -> By
     builder.build()
 }
 
-fn append(log: &Arc<PartitionLog>, keys: &[&str], now_ms: i64) -> AppendOutcome {
-    log.check_and_append(&batch(keys, None, Compression::None), EPOCH, now_ms).unwrap()
+fn append(log: &Arc<PartitionLog>, keys: &[&str], wall_ms: i64) -> AppendOutcome {
+    log.check_and_append(&batch(keys, None, Compression::None), EPOCH, wall_ms).unwrap()
 }
 
 pub fn repeats(appended: &AppendOutcome) -> Vec<(i32, i64)> {
@@ -189,8 +189,8 @@ fn a_busy_log_does_not_take_the_protection_from_the_others() {
     append(&quiet, &["old"], NOW);
     append(&quiet, &["new"], NOW + WINDOW / 2);
     for n in 0..1500 {
-        let now_ms = NOW + WINDOW / 4 + n * WINDOW / 4000;
-        append(&busy, &[&format!("key {n}")], now_ms);
+        let wall_ms = NOW + WINDOW / 4 + n * WINDOW / 4000;
+        append(&busy, &[&format!("key {n}")], wall_ms);
         host.run_all().unwrap();
     }
     assert!(store.dedup_stats().keys <= 1000);
@@ -208,8 +208,8 @@ fn the_topic_with_the_most_keys_loses_them_first_after_expired_ones() {
         let tp = TopicPartition { topic: TopicId(Uuid::from_u128(topic)), ..tp(partition) };
         store.open_log(tp, &config(DedupKey::Key)).unwrap()
     };
-    let write = |log: &Arc<PartitionLog>, number: usize, now_ms| {
-        let appended = append(log, &[&format!("key {number}")], now_ms);
+    let write = |log: &Arc<PartitionLog>, number: usize, wall_ms| {
+        let appended = append(log, &[&format!("key {number}")], wall_ms);
         host.run_all().unwrap();
         appended.written
     };
@@ -255,17 +255,19 @@ fn a_follower_that_copies_an_old_log_forgets_its_keys_when_the_leader_does() {
     append(&leader, &["b", "", "c"], NOW + 5 * WINDOW);
     append(&leader, &["d"], NOW + 5 * WINDOW + WINDOW / 2);
     follower.catch_up_dedup(1, NOW).unwrap();
-    let mut now_ms = NOW + 5 * WINDOW + WINDOW * 3 / 4;
+    let mut wall_ms = NOW + 5 * WINDOW + WINDOW * 3 / 4;
     while follower.log_end() < leader.log_end() {
         let from = follower.log_end();
         let upto = leader.log_end();
-        let ages = leader.key_ages(from, upto, now_ms);
-        follower.append_as_follower(&leader.read(from, 1, true, upto).unwrap().bytes, now_ms, &ages).unwrap();
+        let ages = leader.key_ages(from, upto, wall_ms);
+        follower
+            .append_as_follower(&leader.read(from, 1, true, upto).unwrap().bytes, wall_ms, &ages)
+            .unwrap();
     }
     assert_eq!(records(&leader), records(&follower));
-    assert_eq!(repeats(&append(&follower, &["a", "b", "c", "d"], now_ms)), [(1, 1), (2, 3), (3, 4)]);
-    now_ms += WINDOW / 2;
-    assert_eq!(repeats(&append(&follower, &["b", "d"], now_ms)), [(1, 4)]);
+    assert_eq!(repeats(&append(&follower, &["a", "b", "c", "d"], wall_ms)), [(1, 1), (2, 3), (3, 4)]);
+    wall_ms += WINDOW / 2;
+    assert_eq!(repeats(&append(&follower, &["b", "d"], wall_ms)), [(1, 4)]);
 }
 
 #[test]
@@ -277,8 +279,8 @@ fn after_a_start_records_are_refused_until_the_window_has_been_read() {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.append(NOW, Some(format!("key {round}").as_bytes()), Some(value.as_bytes()), &[]);
         // Records older than the window are not read again.
-        let now_ms = if round < 1000 { NOW - WINDOW } else { NOW };
-        log.check_and_append(&builder.build(), EPOCH, now_ms).unwrap();
+        let wall_ms = if round < 1000 { NOW - WINDOW } else { NOW };
+        log.check_and_append(&builder.build(), EPOCH, wall_ms).unwrap();
         node.run();
     }
     drop(log);

@@ -103,7 +103,7 @@ proptest! {
 }
 
 #[derive(Clone, Debug)]
-enum Turn {
+enum ReplicaStep {
     Append(Vec<u8>),
     /// The follower fetches this many bytes at most, but at least a batch.
     Fetch(usize),
@@ -120,13 +120,13 @@ proptest! {
     /// Two replicas lead in turns. The leader knows every key of its log, although it looked up none as a
     /// follower.
     #[test]
-    fn a_key_is_accepted_once_whichever_replica_leads(turns in prop::collection::vec(prop_oneof![
-        8 => prop::collection::vec(0..12u8, 1..6).prop_map(Turn::Append),
-        6 => (1..400usize).prop_map(Turn::Fetch),
-        1 => (0..WINDOW / 2).prop_map(Turn::Wait),
-        3 => Just(Turn::HandOver),
-        2 => Just(Turn::Save),
-        1 => Just(Turn::Restart),
+    fn a_key_is_accepted_once_whichever_replica_leads(steps in prop::collection::vec(prop_oneof![
+        8 => prop::collection::vec(0..12u8, 1..6).prop_map(ReplicaStep::Append),
+        6 => (1..400usize).prop_map(ReplicaStep::Fetch),
+        1 => (0..WINDOW / 2).prop_map(ReplicaStep::Wait),
+        3 => Just(ReplicaStep::HandOver),
+        2 => Just(ReplicaStep::Save),
+        1 => Just(ReplicaStep::Restart),
     ], 1..80)) {
         let mut nodes = [Node::open(&SimDisk::new(1)), Node::open(&SimDisk::new(2))];
         let mut logs = [open(&nodes[0], 0), open(&nodes[1], 0)];
@@ -135,10 +135,10 @@ proptest! {
         let mut epoch = 1;
         // Records in the leader's log by offset: key and time of the first append.
         let mut held: BTreeMap<i64, (u8, i64)> = BTreeMap::new();
-        for turn in turns {
+        for step in steps {
             let follower = 1 - leader;
-            match turn {
-                Turn::Append(keys) => {
+            match step {
+                ReplicaStep::Append(keys) => {
                     let names: Vec<String> = keys.iter().map(|key| format!("k{key}")).collect();
                     let names: Vec<&str> = names.iter().map(String::as_str).collect();
                     let end = logs[leader].log_end().get();
@@ -156,7 +156,7 @@ proptest! {
                         }
                     }
                 }
-                Turn::Fetch(bytes) => {
+                ReplicaStep::Fetch(bytes) => {
                     let from = logs[follower].log_end();
                     let end = logs[leader].log_end();
                     if from < end {
@@ -164,19 +164,19 @@ proptest! {
                         logs[follower].append_as_follower(&read.bytes, now, &[]).unwrap();
                     }
                 }
-                Turn::Wait(ms) => now += ms,
-                Turn::HandOver => {
+                ReplicaStep::Wait(ms) => now += ms,
+                ReplicaStep::HandOver => {
                     let end = logs[follower].log_end();
                     logs[leader].truncate_to(end).unwrap();
                     held.retain(|offset, _| *offset < end.get());
                     (leader, epoch) = (follower, epoch + 1);
                 }
-                Turn::Save => {
+                ReplicaStep::Save => {
                     for log in &logs {
                         log.save_keys().unwrap();
                     }
                 }
-                Turn::Restart => {
+                ReplicaStep::Restart => {
                     // No handle to the old log may be left when its store is opened again.
                     let node = std::mem::replace(&mut nodes[follower], Node::open(&SimDisk::new(3)));
                     logs[follower] = nodes[follower].log(0);

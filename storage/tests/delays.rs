@@ -59,7 +59,7 @@ fn refusal(log: &Arc<PartitionLog>, batch: &Bytes) -> String {
     }
 }
 
-/// The answer of `due_after`, from the records alone.
+/// The result of `due_after`, from the records alone.
 fn expected(log: &Arc<PartitionLog>, after: (i64, Offset), offsets: Range<Offset>, limit: usize) -> DueScan {
     let mut from = log.log_start();
     let mut all = Vec::new();

@@ -1,7 +1,7 @@
 //! Compares the store with its model for arbitrary operations, and through clean restarts, deaths of the
 //! process and power losses.
 
-use crate::common::{DiskCrashed, History, Modelled, Node};
+use crate::common::{DiskCrashed, History, ModelledStore, Node};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use strandline_effort::quick_or_whole;
@@ -76,14 +76,14 @@ fn op_or_death(modes: bool) -> impl Strategy<Value = Op> {
 }
 
 /// Opens a store while some reads fail for a moment, which must change nothing.
-fn reopen(disk: &SimDisk, logs: &BTreeMap<i32, History>, before: (u64, i32, bool)) -> Modelled {
-    disk.spoil_randomly("/data/", 3, Some(2));
+fn reopen(disk: &SimDisk, logs: &BTreeMap<i32, History>, before: (u64, i32, bool)) -> ModelledStore {
+    disk.make_pages_unreadable("/data/", 3, Some(2));
     let node = Node::open(disk);
     disk.heal();
-    let logs = Modelled::check_recovered(&node, logs);
+    let logs = ModelledStore::check_recovered(&node, logs);
     let modes: Vec<(i32, bool)> = logs.iter().map(|(n, history)| (*n, history.os)).collect();
     let mixed = before.2;
-    let mut it = Modelled { node, logs, next_id: before.0, epoch: before.1 + 1, mixed };
+    let mut it = ModelledStore { node, logs, next_id: before.0, epoch: before.1 + 1, mixed };
     for (n, os) in modes {
         if it.exists(n) {
             it.set_mode(n, os).expect("nothing fails on this disk");
@@ -93,8 +93,8 @@ fn reopen(disk: &SimDisk, logs: &BTreeMap<i32, History>, before: (u64, i32, bool
     it
 }
 
-fn apply(mut it: Modelled, op: &Op) -> Result<Modelled, DiskCrashed> {
-    let end = |it: &Modelled, n: &i32| {
+fn apply(mut it: ModelledStore, op: &Op) -> Result<ModelledStore, DiskCrashed> {
+    let end = |it: &ModelledStore, n: &i32| {
         it.logs.get(n).and_then(|h| h.current().as_ref()).map_or((0, 0), |state| (state.start, state.end))
     };
     let before = (it.next_id, it.epoch, it.mixed);
@@ -178,7 +178,7 @@ proptest! {
 }
 
 fn run(seed: u64, ops: &[Op]) {
-    let mut it = Modelled::open(&SimDisk::new(seed)).expect("a fresh disk opens");
+    let mut it = ModelledStore::open(&SimDisk::new(seed)).expect("a fresh disk opens");
     for op in ops {
         it = apply(it, op).expect("nothing fails on this disk");
     }

@@ -2,7 +2,7 @@
 //! acknowledged records.
 
 use crate::common::forward::forward_to_disk;
-use crate::common::{COMMIT_MODE, Modelled, Node};
+use crate::common::{COMMIT_MODE, ModelledStore, Node};
 use std::io::{self, IoSlice};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -100,7 +100,7 @@ fn is_noticed(seed: u64, lie: Lie) -> bool {
     drop(Node::open(&disk));
     let node =
         Node::try_open_through(Arc::new(LyingDisk { disk: disk.clone(), lie }), &disk).expect("it opens");
-    let mut it = Modelled { node, logs: Default::default(), next_id: 1, epoch: 1, mixed: false };
+    let mut it = ModelledStore { node, logs: Default::default(), next_id: 1, epoch: 1, mixed: false };
     for round in 0..40 {
         for log in 0..2 {
             it.append(log, 2, 1200).expect("it is written");
@@ -114,7 +114,7 @@ fn is_noticed(seed: u64, lie: Lie) -> bool {
     let logs = it.logs.clone();
     it.node.power_loss();
     let looked = catch_unwind(AssertUnwindSafe(|| {
-        Modelled::check_recovered(&Node::try_open(&disk).expect("it opens"), &logs);
+        ModelledStore::check_recovered(&Node::try_open(&disk).expect("it opens"), &logs);
     }));
     looked.is_err()
 }

@@ -1,7 +1,7 @@
 //! Damaged ranges: their bounds, their repair, giving them up, and the scrub that finds them.
 
 use crate::common::*;
-use crate::mending::*;
+use crate::range_repair::*;
 use strandline_record::{BatchBuilder, LeaderEpoch, Offset, RecordHeader};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_storage::{LogConfig, RepairError, ScrubCursor};
@@ -31,7 +31,7 @@ fn scrub(node: &Node) -> Vec<(i64, i64)> {
 fn a_flipped_bit_in_any_field_costs_one_batch_even_without_an_index() {
     let (disk, _) = written();
     remove_all(&disk, ".index");
-    let (path, bytes) = place_of(&disk, 2);
+    let (path, bytes) = position_of(&disk, 2);
     for (byte, bit) in (0..64).flat_map(|byte| [(byte, 0), (byte, 7)]) {
         let disk = disk.fork(2);
         disk.flip_bit(&path, bytes.start + byte, bit).unwrap();
@@ -47,12 +47,12 @@ fn wrong_base_offsets_after_a_damaged_batch_cost_no_intact_batch() {
         for (byte, bit) in [(0, 5), (0, 7), (7, 0), (7, 1), (7, 2)] {
             let damaged = disk.fork(2);
             flip(&damaged, 0);
-            for (path, bytes) in bases.iter().map(|base| place_of(&disk, *base)) {
+            for (path, bytes) in bases.iter().map(|base| position_of(&disk, *base)) {
                 damaged.flip_bit(&path, bytes.start + byte, bit).unwrap();
             }
             let node = Node::open(&damaged);
             assert_eq!(find_damage(&node.log(0)), [(0, end)], "bit {bit} of byte {byte}");
-            mend(&node.log(0), &peer.log(0), false).unwrap();
+            repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
             assert_eq!(readable(&node.log(0)), readable(&peer.log(0)));
         }
     }
@@ -70,12 +70,12 @@ fn the_third_wrong_base_offset_in_a_row_counts_as_a_destroyed_header() {
     for (wrong, end) in [(2, 3), (3, 6)] {
         let damaged = disk.fork(2);
         flip(&damaged, 0);
-        for (path, bytes) in (1..=wrong).map(|base| place_of(&disk, base)) {
+        for (path, bytes) in (1..=wrong).map(|base| position_of(&disk, base)) {
             damaged.flip_bit(&path, bytes.start, 5).unwrap();
         }
         let node = Node::open(&damaged);
         assert_eq!(find_damage(&node.log(0)), [(0, end)], "{wrong} wrong base offsets");
-        mend(&node.log(0), &peer.log(0), false).unwrap();
+        repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
         assert_eq!(readable(&node.log(0)), readable(&peer.log(0)));
     }
 }
@@ -95,7 +95,7 @@ fn a_batch_inside_a_record_is_never_served() {
         append(&node, 0, 1, 1);
         let (disk, peer) = stopped(node);
         remove_all(&disk, ".index");
-        let path = place_of(&disk, 0).0;
+        let path = position_of(&disk, 0).0;
         let zeroed = disk.fork(2);
         let shortened = disk.fork(3);
         zero(&zeroed, &path, 0..61);
@@ -105,7 +105,7 @@ fn a_batch_inside_a_record_is_never_served() {
         for (disk, end) in [(zeroed, 3), (shortened, 2)] {
             let node = Node::open(&disk);
             assert_eq!(find_damage(&node.log(0)), [(0, end)]);
-            mend(&node.log(0), &peer.log(0), false).unwrap();
+            repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
             assert_eq!(readable(&node.log(0)), readable(&peer.log(0)));
         }
     }
@@ -124,7 +124,7 @@ fn a_wrong_length_after_a_damaged_batch_does_not_lead_into_a_record() {
     append(&node, 0, 3, 1);
     let (disk, _) = stopped(node);
     remove_all(&disk, ".index");
-    let (path, bytes) = place_of(&disk, 1);
+    let (path, bytes) = position_of(&disk, 1);
     flip(&disk, 0);
     let prefix = [&[0xFF; 8][..], &((outer.len() - forged.len() - 12) as u32).to_be_bytes()].concat();
     let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
@@ -142,7 +142,7 @@ fn without_header_and_index_a_range_ends_after_more_batches_than_a_record_can_ho
     }
     let (disk, _) = stopped(node);
     remove_all(&disk, ".index");
-    zero(&disk, &place_of(&disk, 0).0, 0..4096);
+    zero(&disk, &position_of(&disk, 0).0, 0..4096);
     let node = Node::open(&disk);
     let config = LogConfig { max_message_bytes: 1 << 20, ..log_config() };
     assert_eq!(find_damage(&node.store.open_log(tp(0), &config).unwrap()), [(0, 33)]);
@@ -154,15 +154,15 @@ fn replicas_that_are_damaged_in_different_batches_repair_each_other() {
     remove_all(&disk, ".index");
     // Each range extends to the end of the segment, so they overlap.
     let [first, second] = [2, 4].map(|offset| {
-        let (disk, (path, bytes)) = (disk.fork(2), place_of(&disk, offset));
+        let (disk, (path, bytes)) = (disk.fork(2), position_of(&disk, offset));
         zero(&disk, &path, bytes);
         let node = Node::open(&disk);
         assert_eq!(find_damage(&node.log(0)), [(offset, 8)]);
         node
     });
-    assert_eq!(mend(&second.log(0), &first.log(0), false).unwrap().offsets, 0);
-    assert_eq!(mend(&first.log(0), &second.log(0), false).unwrap().offsets, 6);
-    assert_eq!(mend(&second.log(0), &first.log(0), false).unwrap().offsets, 4);
+    assert_eq!(repair_from_source(&second.log(0), &first.log(0), false).unwrap().offsets, 0);
+    assert_eq!(repair_from_source(&first.log(0), &second.log(0), false).unwrap().offsets, 6);
+    assert_eq!(repair_from_source(&second.log(0), &first.log(0), false).unwrap().offsets, 4);
     assert!([first, second].iter().all(|node| see(&node.log(0)) == see(&peer.log(0))));
 }
 
@@ -174,7 +174,7 @@ fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
     node.log(0).mark_damaged(Offset(10));
     node.checkpoint();
     let node = Node::open(&node.kill());
-    assert_eq!((node.log(0).damaged(), ranges(&node.log(0))), (None, vec![(10, 12)]));
+    assert_eq!((node.log(0).lost_end_mark(), ranges(&node.log(0))), (None, vec![(10, 12)]));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn one_bad_batch_needs_one_fetch_and_replaces_one_file() {
     assert_eq!(scrub(&node), [(10, 12)]);
     // A log that has lost its end may have the only copy.
     peer.log(0).mark_damaged(Offset(20));
-    assert_eq!(mend(&node.log(0), &peer.log(0), false).unwrap().fetches, 1);
+    assert_eq!(repair_from_source(&node.log(0), &peer.log(0), false).unwrap().fetches, 1);
     node.run();
     assert_eq!(Vec::from_iter(segments(&disk).iter().map(|it| before.contains(it))), [true, false, true]);
     assert_eq!((scrub(&node), node.store.suspect_logs()), (vec![], vec![]));
@@ -221,9 +221,9 @@ fn a_repair_waits_for_room_and_leaves_the_reserve() {
     scrub(&node);
     node.run();
     disk.set_capacity(Some(disk.used_bytes() + store_config().reserved_bytes + 1000));
-    assert!(matches!(mend(&node.log(0), &peer.log(0), false), Err(RepairError::StorageFull)));
+    assert!(matches!(repair_from_source(&node.log(0), &peer.log(0), false), Err(RepairError::StorageFull)));
     disk.set_capacity(None);
-    assert_eq!(mend(&node.log(0), &peer.log(0), false).unwrap().offsets, 2);
+    assert_eq!(repair_from_source(&node.log(0), &peer.log(0), false).unwrap().offsets, 2);
 }
 
 #[test]
@@ -242,13 +242,13 @@ fn a_crash_at_any_step_of_a_repair_loses_nothing() {
             assert_eq!(find_damage(&node.log(0)), [(16, 18)]);
         }
         disk.set_crash_at_op(disk.op_count() + step);
-        let _ = mend(&node.log(0), &peer.log(0), false);
+        let _ = repair_from_source(&node.log(0), &peer.log(0), false);
         let _ = node.host.run_all();
         let has_crashed = disk.is_crashed();
         let node = Node::open(&node.power_loss());
         let left = find_damage(&node.log(0));
         assert!(left.is_empty() || has_crashed && left == [(16, 18)], "step {step}: {left:?}");
-        mend(&node.log(0), &peer.log(0), false).unwrap();
+        repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
         assert_eq!(check_consistent(&node.log(0)), see(&peer.log(0)));
         if !has_crashed {
             return assert!(step > 10);
@@ -275,7 +275,7 @@ fn a_file_that_is_shortened_or_deleted_under_a_running_store_is_a_range() {
         assert_eq!(append(&node, 0, 10, 1), append(&peer, 0, 10, 1));
         assert_eq!(find_damage(&node.log(0)), [range]);
         node.run();
-        mend(&node.log(0), &peer.log(0), false).unwrap();
+        repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
         node.run();
         assert_eq!(see(&Node::open(&node.power_loss()).log(0)), see(&peer.log(0)));
     }
@@ -314,13 +314,13 @@ fn a_leader_repairs_its_newest_batches_from_memory() {
     node.checkpoint();
     flip(&node.disk, 0);
     assert_eq!(scrub(&node), [(0, 2)]);
-    assert_eq!(node.store.examine_doubts(), [tp(0)]);
+    assert_eq!(node.store.recheck_suspect_logs(), [tp(0)]);
     assert_eq!((scrub(&node), ranges(&node.log(0))), (vec![], vec![]));
 }
 
 #[test]
 fn a_repair_that_no_checkpoint_lists_survives_a_crash() {
-    for (is_hole_recorded, loses_power) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (is_range_recorded, loses_power) in [(false, false), (false, true), (true, false), (true, true)] {
         let node = Node::open(&SimDisk::new(1));
         for id in 0..3 {
             append(&node, 0, id, 2);
@@ -330,10 +330,10 @@ fn a_repair_that_no_checkpoint_lists_survives_a_crash() {
         flip(&node.disk, 0);
         flip(&node.disk, 4);
         assert_eq!(scrub(&node), [(0, 2), (4, 6)]);
-        if is_hole_recorded {
+        if is_range_recorded {
             node.checkpoint();
         }
-        assert_eq!(node.store.examine_doubts(), [tp(0)]);
+        assert_eq!(node.store.recheck_suspect_logs(), [tp(0)]);
         let mut disk = if loses_power { node.power_loss() } else { node.kill() };
         for _start in 0..2 {
             let node = Node::open(&disk);
@@ -372,7 +372,7 @@ fn a_truncation_or_a_new_log_start_inside_a_range_leaves_the_rest_of_it() {
     assert_eq!(ranges(&node.log(0)), [(11, 14)]);
     node.run();
     let node = Node::open(&node.power_loss());
-    mend(&node.log(0), &peer.log(0), false).unwrap();
+    repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
     assert_eq!(see(&node.log(0)), see(&peer.log(0)));
 }
 
@@ -394,8 +394,8 @@ fn a_loss_is_durable_keeps_the_old_file_and_spreads_only_on_request() {
 
     other.disk.remove_file(&path).unwrap();
     assert_eq!(scrub(&other), [(8, 16)]);
-    assert_eq!(mend(&other.log(0), &node.log(0), false).unwrap().offsets, 6);
-    assert_eq!(mend(&other.log(0), &node.log(0), true).unwrap().offsets, 2);
+    assert_eq!(repair_from_source(&other.log(0), &node.log(0), false).unwrap().offsets, 6);
+    assert_eq!(repair_from_source(&other.log(0), &node.log(0), true).unwrap().offsets, 2);
     assert_eq!(readable(&other.log(0)), expected);
 }
 
@@ -411,10 +411,10 @@ fn the_number_of_ranges_in_a_segment_is_bounded() {
     node.store.close_clean(None).unwrap();
     let disk = node.kill();
     let peer = Node::open(&disk.fork(1));
-    let (path, first) = place_of(&disk, 0);
+    let (path, first) = position_of(&disk, 0);
     (0..300).for_each(|n| disk.flip_bit(&path, (2 * n + 1) * first.end - 1, 0).unwrap());
     let node = Node::open(&disk);
     assert_eq!(find_damage(&node.log(0)).len(), 256);
-    mend(&node.log(0), &peer.log(0), false).unwrap();
+    repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
     assert_eq!(see(&node.log(0)), see(&peer.log(0)));
 }

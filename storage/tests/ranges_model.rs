@@ -1,8 +1,8 @@
 //! Random histories of two replicas that compact independently. One is damaged, and repaired or given up between crashes.
 
 use crate::common::{Node, log_config};
-use crate::mending::*;
-use crate::transactional::{Content, Transactional, read_committed};
+use crate::range_repair::*;
+use crate::transactional::{Content, TransactionalLog, read_committed};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use strandline_effort::quick_or_whole;
@@ -27,7 +27,7 @@ enum Op {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     Flip(u8),
     Zero(u64),
     Shorten,
@@ -38,7 +38,7 @@ enum Harm {
 struct Round {
     ops: Vec<Op>,
     /// Each with the choice of a file and of a position.
-    harms: Vec<(Harm, usize, u64)>,
+    corruptions: Vec<(Corruption, usize, u64)>,
     /// Index files that a restart after the damage loses; `None`: the store keeps running.
     lost_indexes: Option<u64>,
     /// The disk operation of the repair at which the power fails.
@@ -55,27 +55,28 @@ fn round() -> impl Strategy<Value = Round> {
         2 => Just(Op::Wait),
         1 => (0..4i64).prop_map(Op::DeleteRecords),
     ];
-    let harm = prop_oneof![
-        3 => (0..8u8).prop_map(Harm::Flip),
-        2 => (1..200u64).prop_map(Harm::Zero),
-        1 => Just(Harm::Shorten),
-        1 => Just(Harm::Delete),
+    let corruption = prop_oneof![
+        3 => (0..8u8).prop_map(Corruption::Flip),
+        2 => (1..200u64).prop_map(Corruption::Zero),
+        1 => Just(Corruption::Shorten),
+        1 => Just(Corruption::Delete),
     ];
     let lost = option::weighted(0.7, prop_oneof![Just(0), any::<u64>(), Just(u64::MAX)]);
-    (vec(op, 1..50), vec((harm, 0..100usize, 0..1000u64), 1..4), lost, option::of(0..50u64))
-        .prop_map(|(ops, harms, lost_indexes, crash_at)| Round { ops, harms, lost_indexes, crash_at })
+    (vec(op, 1..50), vec((corruption, 0..100usize, 0..1000u64), 1..4), lost, option::of(0..50u64)).prop_map(
+        |(ops, corruptions, lost_indexes, crash_at)| Round { ops, corruptions, lost_indexes, crash_at },
+    )
 }
 
-fn open(seed: u64, segment_bytes: u64, compacts: bool) -> Transactional {
+fn open(seed: u64, segment_bytes: u64, compacts: bool) -> TransactionalLog {
     let compaction =
         CompactionConfig { delete_retention_ms: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, min_dirty_ppm: 0 };
-    Transactional::open(
+    TransactionalLog::open(
         seed,
         LogConfig { segment_bytes, compaction: compacts.then_some(compaction), ..log_config() },
     )
 }
 
-fn apply(it: &mut Transactional, me: usize, ops: &[Op]) {
+fn apply(it: &mut TransactionalLog, me: usize, ops: &[Op]) {
     for op in ops {
         match *op {
             Op::Write(producer, ref keys) => drop(it.write(producer, keys)),
@@ -97,23 +98,23 @@ fn apply(it: &mut Transactional, me: usize, ops: &[Op]) {
     it.node.checkpoint();
 }
 
-fn scrub(it: &Transactional) {
+fn scrub(it: &TransactionalLog) {
     it.node.store.scrub(&mut ScrubCursor::default(), 1 << 30);
 }
 
 /// Damages files, and checks that every batch is either served unchanged or in a range.
-fn harm(mut it: Transactional, round: &Round) -> Transactional {
+fn corrupt(mut it: TransactionalLog, round: &Round) -> TransactionalLog {
     let disk = it.node.disk.clone();
     let mut before = readable(&it.log());
-    for (harm, file, position) in &round.harms {
+    for (corruption, file, position) in &round.corruptions {
         let files: Vec<_> = segments(&disk).into_iter().filter(|(_, len)| *len > 0).collect();
         let Some((path, len)) = files.get(file % files.len().max(1)) else { continue };
         let position = position % len;
-        match *harm {
-            Harm::Flip(bit) => disk.flip_bit(path, position, bit).unwrap(),
-            Harm::Zero(bytes) => zero(&disk, path, position..(position + bytes).min(*len)),
-            Harm::Shorten => disk.open(path, OpenMode::ReadWrite).unwrap().set_len(position).unwrap(),
-            Harm::Delete => disk.remove_file(path).unwrap(),
+        match *corruption {
+            Corruption::Flip(bit) => disk.flip_bit(path, position, bit).unwrap(),
+            Corruption::Zero(bytes) => zero(&disk, path, position..(position + bytes).min(*len)),
+            Corruption::Shorten => disk.open(path, OpenMode::ReadWrite).unwrap().set_len(position).unwrap(),
+            Corruption::Delete => disk.remove_file(path).unwrap(),
         }
     }
     if let Some(lost) = round.lost_indexes {
@@ -133,10 +134,10 @@ fn harm(mut it: Transactional, round: &Round) -> Transactional {
 
 /// Does `work`, in which the power may fail, and then does it to its end.
 fn despite_crash(
-    mut it: Transactional,
+    mut it: TransactionalLog,
     crash_at: Option<u64>,
-    mut work: impl FnMut(&Transactional) -> bool,
-) -> Transactional {
+    mut work: impl FnMut(&TransactionalLog) -> bool,
+) -> TransactionalLog {
     if let Some(step) = crash_at {
         it.node.disk.set_crash_at_op(it.node.disk.op_count() + step);
         work(&it);
@@ -177,7 +178,7 @@ proptest! {
             peer.epoch = it.epoch;
             apply(&mut it, 0, &round.ops);
             apply(&mut peer, 1, &round.ops);
-            it = despite_crash(harm(it, round), round.crash_at, |it| mend(&it.log(), &peer.log(), false).is_ok());
+            it = despite_crash(corrupt(it, round), round.crash_at, |it| repair_from_source(&it.log(), &peer.log(), false).is_ok());
             // Each replica has chosen its own sequences here, and `check` compares those only at the first instant.
             it.now += 1;
             it.check();
@@ -198,12 +199,12 @@ proptest! {
         apply(&mut it, 0, &round.ops);
         let valid = it.check();
         let end = it.log().log_end();
-        let it = harm(it, &round);
+        let it = corrupt(it, &round);
         for batch in it.appended.iter().filter(|batch| batch.base >= it.log().log_start().get()) {
             let offsets = Offset(batch.base)..Offset(batch.end);
             let log = it.log();
             if matches!(batch.content, Content::Records { .. }) && !valid.contains_key(&batch.base)
-                && let Ok((read, aborted)) = log.read_with_aborted(|| log.read(offsets.start, 1, true, log.stable_end(end)))
+                && let Ok((read, aborted)) = log.read_with_aborted(|| log.read(offsets.start, 1, true, log.last_stable_offset(end)))
             {
                 let is_listed = aborted.iter().any(|it| Some((it.producer.get(), 0)) == batch.producer);
                 prop_assert!(is_listed || read.bytes.is_empty(), "{offsets:?} is aborted");
@@ -213,10 +214,10 @@ proptest! {
         let it = despite_crash(it, round.crash_at, |it| it.log().accept_loss(ALL).map(|loss| named = loss).is_ok());
         let (_node, copy) = it.copy();
         for log in [it.log(), copy] {
-            prop_assert_eq!(log.try_stable_end(end).unwrap(), end);
+            prop_assert_eq!(log.try_last_stable_offset(end).unwrap(), end);
             let read = read_committed(&log, end.get(), 1 << 20);
             prop_assert!(read.iter().all(|(offset, put)| valid.get(offset) == Some(put)));
-            // A crash takes the answer with it.
+            // After a crash, the result of the accepted loss is unknown.
             for offset in valid.keys().filter(|offset| !read.contains_key(offset) && round.crash_at.is_none()) {
                 let producer = it.appended.iter().find(|batch| batch.end > *offset).unwrap().producer;
                 let is_aborted = named.aborted.iter().any(|(id, first)| Some((id.get(), 0)) == producer && first.get() <= *offset);

@@ -1,8 +1,8 @@
 //! The state that a log derives from its batches, around a damaged range and after it has gone.
 
 use crate::common::*;
-use crate::mending::*;
-use crate::transactional::{Transactional, read_committed};
+use crate::range_repair::*;
+use crate::transactional::{TransactionalLog, read_committed};
 use std::sync::Arc;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_record::{
@@ -51,7 +51,7 @@ fn producers_that_were_read_around_a_range_are_not_saved_and_are_whole_after_the
     let node = restarted(node);
     node.log(0).prepare_append().unwrap();
     assert!(node.log(0).has_incomplete_state());
-    mend(&node.log(0), &peer.log(0), false).unwrap();
+    repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
     assert!(matches!(produce(&node, 1), Err(AppendError::Duplicate { base_offset: Offset(1), .. })));
     assert!(!node.log(0).has_incomplete_state());
 }
@@ -85,7 +85,7 @@ fn idempotency_keys_of_a_range_are_read_after_its_repair() {
     assert_eq!(["a", "c", "d"].map(|key| is_new(&node, key)), [false, false, true]);
     let node = restarted(node);
     assert!(!is_new(&node, "d"));
-    mend(&crate::dedup::open(&node, 0), &peer.log(0), false).unwrap();
+    repair_from_source(&crate::dedup::open(&node, 0), &peer.log(0), false).unwrap();
     assert!(["a", "b", "c", "d"].into_iter().all(|key| !is_new(&node, key)));
 }
 
@@ -99,7 +99,7 @@ fn a_lookup_by_time_fails_only_if_the_time_falls_into_a_range() {
     let find = |n| node.log(0).offset_for_timestamp(NOW + n).map(|found| found.unwrap().0.get());
     assert!(matches!(find(3), Err(ReadError::DamagedRange { .. })));
     assert!([0, 2, 5, 19].into_iter().all(|n| find(n).unwrap() == n));
-    mend(&node.log(0), &peer.log(0), false).unwrap();
+    repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
     assert!((0..20).all(|n| find(n).unwrap() == n));
 }
 
@@ -120,7 +120,7 @@ fn delivery_times_are_saved_around_a_range_and_the_scrub_replaces_bad_caches() {
     save();
     assert!(matches!(count(0), Err(ReadError::DamagedRange { .. })), "no delayed record is skipped");
     assert_eq!((count(4).unwrap(), files(&node.disk, ".due").len()), (16, 3));
-    mend(&log, &peer.log(0), false).unwrap();
+    repair_from_source(&log, &peer.log(0), false).unwrap();
     node.run();
     save();
     assert_eq!(count(0).unwrap(), 20);
@@ -147,12 +147,12 @@ fn retention_removes_a_range_with_its_segment() {
 
 pub fn committed(log: &Arc<PartitionLog>) -> Vec<i64> {
     let end = log.log_end();
-    assert_eq!(log.try_stable_end(end).unwrap(), end, "no reader is stuck");
+    assert_eq!(log.try_last_stable_offset(end).unwrap(), end, "no reader is stuck");
     read_committed(log, end.get(), 1 << 20).into_keys().collect()
 }
 
 /// Restarts cleanly with a damaged batch, and without the indexes that `lost` names.
-pub fn with_damage(mut it: Transactional, offset: i64, lost: u64) -> Transactional {
+pub fn with_damage(mut it: TransactionalLog, offset: i64, lost: u64) -> TransactionalLog {
     it.replicate(0);
     it.node.store.close_clean(None).unwrap();
     flip(&it.node.disk, offset);
@@ -169,7 +169,7 @@ fn a_lost_marker_is_restored_from_the_index_or_else_aborts() {
         (Committed, 1, vec![0, 3]),
         (Aborted, 1, vec![0, 3]),
     ] {
-        let mut it = Transactional::open(1, log_config());
+        let mut it = TransactionalLog::open(1, log_config());
         it.write(None, &[(0, false)]);
         for outcome in [outcome, Committed] {
             it.write(Some(1), &[(0, false)]);
@@ -187,7 +187,7 @@ fn a_lost_marker_is_restored_from_the_index_or_else_aborts() {
 
 #[test]
 fn transactions_that_may_have_ended_in_one_lost_offset_lose_their_batches() {
-    let mut it = Transactional::open(1, LogConfig { segment_bytes: 100, ..log_config() });
+    let mut it = TransactionalLog::open(1, LogConfig { segment_bytes: 100, ..log_config() });
     for producer in [Some(1), None, Some(2)] {
         it.write(producer, &[(0, false)]);
     }
@@ -201,14 +201,14 @@ fn transactions_that_may_have_ended_in_one_lost_offset_lose_their_batches() {
 
 #[test]
 fn a_transaction_that_was_open_after_a_lost_segment_is_not_aborted() {
-    let mut it = Transactional::open(1, LogConfig { segment_bytes: 100, ..log_config() });
+    let mut it = TransactionalLog::open(1, LogConfig { segment_bytes: 100, ..log_config() });
     for _ in 0..4 {
         it.write(Some(1), &[(0, false)]);
     }
     it.end(1, Committed, false);
     it.replicate(0);
     it.node.store.close_clean(None).unwrap();
-    let path = place_of(&it.node.disk, 1).0;
+    let path = position_of(&it.node.disk, 1).0;
     it.node.disk.remove_file(&path.with_extension("index")).unwrap();
     it.node.disk.remove_file(&path).unwrap();
     let it = it.restart(Node::kill, 0);
@@ -218,7 +218,7 @@ fn a_transaction_that_was_open_after_a_lost_segment_is_not_aborted() {
 
 #[test]
 fn a_lost_batch_of_records_aborts_no_transaction() {
-    let mut it = Transactional::open(1, log_config());
+    let mut it = TransactionalLog::open(1, log_config());
     it.write(Some(1), &[(0, false)]);
     it.write(None, &[(0, false)]);
     it.end(1, Committed, false);
@@ -232,7 +232,7 @@ fn no_deleted_value_returns_from_a_replica_that_has_compacted_more_or_less() {
     let compaction =
         CompactionConfig { delete_retention_ms: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, min_dirty_ppm: 0 };
     let written = |compacts: bool| {
-        let mut it = Transactional::open(
+        let mut it = TransactionalLog::open(
             1,
             LogConfig { segment_bytes: 100, compaction: Some(compaction), ..log_config() },
         );
@@ -244,30 +244,30 @@ fn no_deleted_value_returns_from_a_replica_that_has_compacted_more_or_less() {
         assert_eq!(it.check().len(), if compacts { 3 } else { 5 });
         it
     };
-    // The hole is the removed value, or the tombstone that the source has removed.
+    // The damaged range is the removed value, or the tombstone that the source has removed.
     for (compacts, offset) in [(true, 0), (false, 1)] {
         let it = with_damage(written(compacts), offset, 0);
         let source = written(!compacts);
-        mend(&it.log(), &source.log(), false).unwrap();
+        repair_from_source(&it.log(), &source.log(), false).unwrap();
         it.check();
     }
-    // Replicas that have compacted equally far copy only the hole, even if nothing is left of it.
+    // Replicas that have compacted equally far copy only the damaged range, even if nothing is left of it.
     let it = written(true);
     let source = written(true);
     it.node.checkpoint();
-    it.node.disk.remove_file(&place_of(&it.node.disk, 0).0).unwrap();
+    it.node.disk.remove_file(&position_of(&it.node.disk, 0).0).unwrap();
     let it = it.restart(Node::kill, 0);
-    assert_eq!(mend(&it.log(), &source.log(), false).unwrap().fetches, 1);
+    assert_eq!(repair_from_source(&it.log(), &source.log(), false).unwrap().fetches, 1);
     it.check();
 }
 
 #[test]
-fn a_compacted_log_of_an_older_release_copies_only_the_hole() {
+fn a_compacted_log_of_an_older_release_copies_only_the_damaged_range() {
     let compaction =
         CompactionConfig { delete_retention_ms: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, min_dirty_ppm: 0 };
     let written = || {
         let config = LogConfig { segment_bytes: 100, compaction: Some(compaction), ..log_config() };
-        let mut it = Transactional::open(1, config);
+        let mut it = TransactionalLog::open(1, config);
         for key in [0, 0, 1, 2, 3] {
             it.write(None, &[(key, false)]);
             it.replicate(0);
@@ -281,7 +281,7 @@ fn a_compacted_log_of_an_older_release_copies_only_the_hole() {
     let source = written();
     it.node.store.close_clean(None).unwrap();
     let disk = &it.node.disk;
-    disk.remove_file(&place_of(disk, 0).0).unwrap();
+    disk.remove_file(&position_of(disk, 0).0).unwrap();
     for path in ["/data/checkpoint", "/data/checkpoint.copy"].map(std::path::Path::new) {
         let mut bytes = disk.read_file(path, 1 << 20).unwrap();
         assert_eq!(bytes.pop(), Some(0), "it ends with the empty map of damage, which older releases lack");
@@ -291,6 +291,6 @@ fn a_compacted_log_of_an_older_release_copies_only_the_hole() {
     }
     let it = it.restart(Node::kill, 0);
     assert_eq!(it.log().purged_to(), it.log().log_end());
-    assert_eq!(mend(&it.log(), &source.log(), false).unwrap().fetches, 1);
+    assert_eq!(repair_from_source(&it.log(), &source.log(), false).unwrap().fetches, 1);
     it.check();
 }

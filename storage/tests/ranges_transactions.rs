@@ -1,16 +1,16 @@
 //! Transactions whose batches or markers are damaged, on one replica or on all.
 
 use crate::common::*;
-use crate::mending::*;
+use crate::range_repair::*;
 use crate::ranges_state::{committed, with_damage};
-use crate::transactional::{Transactional, batch, read_committed};
+use crate::transactional::{TransactionalLog, batch, read_committed};
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::{AppendError, CompactionConfig, LogConfig, ScrubCursor};
 
 /// Offset 0 is aborted, and 3 is committed by the same producer.
-fn aborted_then_committed() -> Transactional {
-    let mut it = Transactional::open(1, log_config());
+fn aborted_then_committed() -> TransactionalLog {
+    let mut it = TransactionalLog::open(1, log_config());
     it.write(Some(1), &[(0, false)]);
     it.write(None, &[(0, false)]);
     it.end(1, Aborted, false);
@@ -25,7 +25,7 @@ fn replicas_decide_a_lost_marker_alike_whichever_has_its_index() {
     for (outcome, producers) in [(Committed, 1), (Committed, 2), (Aborted, 1), (Aborted, 2)] {
         for lost_indexes in [[0, 0], [0, u64::MAX], [u64::MAX, 0], [u64::MAX; 2]] {
             let [leader, follower] = lost_indexes.map(|lost| {
-                let mut it = Transactional::open(1, log_config());
+                let mut it = TransactionalLog::open(1, log_config());
                 for id in 1..=producers {
                     it.write(Some(id), &[(0, false)]);
                 }
@@ -37,7 +37,7 @@ fn replicas_decide_a_lost_marker_alike_whichever_has_its_index() {
                 with_damage(it, marker, lost)
             });
             leader.log().accept_loss(ALL).unwrap();
-            mend(&follower.log(), &leader.log(), true).unwrap();
+            repair_from_source(&follower.log(), &leader.log(), true).unwrap();
             let shown = committed(&leader.log());
             let case = (outcome, producers, lost_indexes);
             assert_eq!(committed(&follower.log()), shown, "{case:?}");
@@ -48,19 +48,19 @@ fn replicas_decide_a_lost_marker_alike_whichever_has_its_index() {
 }
 
 #[test]
-fn the_stable_end_stays_before_a_range_that_may_hide_an_open_transaction() {
+fn the_last_stable_offset_stays_before_a_range_that_may_hide_an_open_transaction() {
     let [it, peer] = [(); 2].map(|()| {
-        let mut it = Transactional::open(1, log_config());
+        let mut it = TransactionalLog::open(1, log_config());
         for producer in [None, Some(1), None] {
             it.write(producer, &[(0, false)]);
         }
         it
     });
     let it = with_damage(it, 1, u64::MAX);
-    let stable = it.log().try_stable_end(Offset(3)).unwrap();
-    assert!(it.log().exact_stable_end(Offset(3)).is_err());
-    mend(&it.log(), &peer.log(), false).unwrap();
-    assert_eq!(it.log().exact_stable_end(Offset(3)).unwrap(), Offset(1));
+    let stable = it.log().try_last_stable_offset(Offset(3)).unwrap();
+    assert!(it.log().exact_last_stable_offset(Offset(3)).is_err());
+    repair_from_source(&it.log(), &peer.log(), false).unwrap();
+    assert_eq!(it.log().exact_last_stable_offset(Offset(3)).unwrap(), Offset(1));
     assert_eq!(read_committed(&it.log(), stable.get(), 1 << 20).into_keys().collect::<Vec<_>>(), [0]);
 }
 
@@ -75,12 +75,12 @@ fn a_marker_is_not_given_up_while_an_earlier_range_may_hide_its_transaction() {
     assert_eq!(find_damage(&it.log()), [(0, 1), (2, 3)]);
     let refusal = it.log().accept_loss(Offset(2)..Offset(3)).unwrap_err().to_string();
     assert!(refusal.contains("offsets 0 to 0 must be repaired or given up first"), "{refusal}");
-    mend(&it.log(), &peer.log(), false).unwrap();
+    repair_from_source(&it.log(), &peer.log(), false).unwrap();
     it.log().accept_loss(Offset(2)..Offset(3)).unwrap();
     assert_eq!(committed(&it.log()), [1, 3]);
 }
 
-fn produce(it: &Transactional, sequence: i32) -> Result<(), AppendError> {
+fn produce(it: &TransactionalLog, sequence: i32) -> Result<(), AppendError> {
     let batch = batch(&[(0, None)], Some((1, 1, sequence)), true);
     it.log().check_and_append(&batch, LeaderEpoch(it.epoch), NOW).map(drop)
 }
@@ -115,7 +115,7 @@ fn compacted_replicas_that_each_have_a_destroyed_batch_repair_one_another() {
     // Values, markers and fillers.
     for (producer, offsets) in [(None, [0, 2]), (Some(1), [0, 4]), (Some(1), [1, 5]), (Some(1), [2, 7])] {
         let [a, b] = offsets.map(|offset| {
-            let mut it = Transactional::open(1, config());
+            let mut it = TransactionalLog::open(1, config());
             let puts = [(1, false), (0, false), (2, false), (0, true)];
             for put in puts.into_iter().chain((3..14).map(|key| (key, false))) {
                 it.write(producer, &[put]);
@@ -127,14 +127,14 @@ fn compacted_replicas_that_each_have_a_destroyed_batch_repair_one_another() {
             }
             assert!(it.log().purged_to() > Offset(offset));
             it.node.checkpoint();
-            let (path, bytes) = place_of(&it.node.disk, offset);
+            let (path, bytes) = position_of(&it.node.disk, offset);
             zero(&it.node.disk, &path, bytes);
             let it = it.restart(Node::kill, 0);
             assert_eq!(find_damage(&it.log()).len(), 1);
             it
         });
         for (it, source) in [(&a, &b), (&b, &a)] {
-            mend(&it.log(), &source.log(), false).unwrap();
+            repair_from_source(&it.log(), &source.log(), false).unwrap();
             assert_eq!(ranges(&it.log()), [], "{producer:?} {offsets:?}");
             it.check();
         }
@@ -145,7 +145,7 @@ fn compacted_replicas_that_each_have_a_destroyed_batch_repair_one_another() {
 fn a_range_whose_bytes_are_good_again_goes_on_demand() {
     let it = with_damage(aborted_then_committed(), 0, u64::MAX);
     flip(&it.node.disk, 0);
-    it.log().examine_holes();
+    it.log().recheck_damaged_ranges();
     assert_eq!(committed(&it.log()), [1, 3]);
 }
 

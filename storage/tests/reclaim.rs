@@ -78,7 +78,7 @@ fn a_shortened_segment_that_returns_after_a_power_loss_is_no_damage() {
         returned += files(&disk, ".log").iter().filter(|(_, len)| *len < SEGMENT_BYTES).count();
         let node = Node::open(&disk);
         let log = check_consistent(&node.log(0));
-        assert_eq!((log.start, log.end, node.log(0).damaged()), (1, 2, None));
+        assert_eq!((log.start, log.end, node.log(0).lost_end_mark()), (1, 2, None));
         assert_eq!(files(&disk, ".log").len(), 1);
     }
     assert!(returned > 0, "no seed has the case");

@@ -1,7 +1,7 @@
 //! No single one of the store's small files is needed for a start, and each is written again.
 
 use crate::common::*;
-use crate::lost_journal::{HARMS, Harm};
+use crate::lost_journal::{CORRUPTIONS, Corruption};
 use std::path::{Path, PathBuf};
 use strandline_record::{BrokerEpoch, LeaderEpoch, Offset};
 use strandline_storage::disk::{Disk, SimDisk};
@@ -47,13 +47,16 @@ fn damage_of_one_file_never_prevents_the_start() {
         }
         let disk = node.kill();
         // Bytes 7, 16 and 19 are the versions of a checkpoint, of `directory.id` and of `meta`.
-        for (harm, at) in HARMS.into_iter().flat_map(|harm| [0, 7, 16, 19, 30].map(|at| (harm, at))) {
+        for (corruption, at) in
+            CORRUPTIONS.into_iter().flat_map(|corruption| [0, 7, 16, 19, 30].map(|at| (corruption, at)))
+        {
             // Each start repairs its file, so that the next one may fail.
             let disk = disk.fork(at);
             for path in small_files(&disk) {
-                harm.apply(&disk, &path, at);
+                corruption.apply(&disk, &path, at);
                 assert!(!Store::is_new(&disk, Path::new(ROOT)).unwrap());
-                let node = Node::try_open(&disk).unwrap_or_else(|error| panic!("{harm:?} at {at}: {error}"));
+                let node =
+                    Node::try_open(&disk).unwrap_or_else(|error| panic!("{corruption:?} at {at}: {error}"));
                 assert_eq!((node.store.cluster_id(), check_consistent(&node.log(0)).end), (Some(CLUSTER), 2));
                 if clean {
                     node.store.close_clean(Some(BrokerEpoch(4))).unwrap();
@@ -75,7 +78,7 @@ fn a_crash_never_passes_for_a_clean_stop() {
     assert_eq!(Node::open(&disk).store.clean_epoch(), Some(BrokerEpoch(4)));
     // A release without the copy leaves it as it was.
     disk.write_file_atomically(copy, &old_copy).unwrap();
-    Harm::Flip.apply(&disk, meta, 30);
+    Corruption::Flip.apply(&disk, meta, 30);
     assert_eq!(Node::open(&disk).store.clean_epoch(), None);
     disk.write_file_atomically(meta, &old_meta).unwrap();
     assert_eq!(Node::open(&disk).store.clean_epoch(), None);
@@ -93,14 +96,17 @@ fn the_scrub_writes_damaged_files_again_and_no_others() {
     // The contents of the ballast mean nothing.
     for path in small_files(&node.disk).into_iter().filter(|path| !path.ends_with("ballast")) {
         let read = |path: &Path| node.disk.read_file(path, 1 << 20).unwrap();
-        for harm in HARMS {
+        for corruption in CORRUPTIONS {
             assert_eq!(scrub(), 0);
             let before = read(&path);
-            harm.apply(&node.disk, &path, before.len().min(20) as u64);
+            corruption.apply(&node.disk, &path, before.len().min(20) as u64);
             scrub();
             save(&node);
             assert_eq!(read(Path::new("/data/checkpoint")), read(Path::new("/data/checkpoint.copy")));
-            assert!(path.file_stem().unwrap() == "checkpoint" || read(&path) == before, "{harm:?} {path:?}");
+            assert!(
+                path.file_stem().unwrap() == "checkpoint" || read(&path) == before,
+                "{corruption:?} {path:?}"
+            );
         }
     }
 }

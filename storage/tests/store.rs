@@ -252,7 +252,7 @@ fn a_follower_survives_batches_that_span_more_offsets_than_an_entry_of_the_journ
     assert_eq!((log.log_end(), log.flushed_end()), (Offset(5 * span + 3), Offset(5 * span + 3)));
     let node = Node::open(&node.power_loss());
     let log = node.log(0);
-    assert_eq!((log.log_end(), log.damaged()), (Offset(5 * span + 3), None));
+    assert_eq!((log.log_end(), log.lost_end_mark()), (Offset(5 * span + 3), None));
     let read = log.read(Offset(5 * span), 1 << 20, true, log.log_end()).unwrap();
     assert_eq!(read.base_offset, Offset(5 * span));
 }

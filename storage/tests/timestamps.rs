@@ -79,7 +79,7 @@ fn retention_says_what_it_has_deleted_and_why() {
         .into_iter()
         .find(|(path, _)| path.ends_with("00000000000000000004-00000003.log"))
         .unwrap();
-    disk.spoil(&oldest, 0, None).unwrap();
+    disk.make_unreadable(&oldest, 0, None).unwrap();
     log.set_config(LogConfig { retention_bytes: Some(1500), ..log_config() });
     let records = RecordSpan { first_ms: None, ..span(5, 8) };
     assert_eq!(maintain(), [Deletion { tp: tp(0), records, rule: RetentionRule::Size(1500) }]);
@@ -134,8 +134,8 @@ fn records_recovered_while_the_clock_is_wrong_are_not_deleted_once_it_is_set() {
     let log = node.log(0);
     let config = LogConfig { retention_ms: Some(7 * DAY), ..log_config() };
     // Timestamps in the future do not count, so the times of the appends do.
-    let append = |log: &Arc<PartitionLog>, id, now_ms| {
-        log.check_and_append(&batch_with(id, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
+    let append = |log: &Arc<PartitionLog>, id, wall_ms| {
+        log.check_and_append(&batch_with(id, 1, 2500, None, NOW + DAY), LeaderEpoch(1), wall_ms).unwrap()
     };
     (0..3).for_each(|id| drop(append(&log, id, NOW)));
     node.run();
@@ -169,8 +169,8 @@ fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
     let node = Node::open(&SimDisk::new(1));
     let log = node.log(0);
     // Timestamps in the future do not count, so the times of the appends do.
-    let append = |log: &Arc<PartitionLog>, now_ms| {
-        log.check_and_append(&batch_with(0, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
+    let append = |log: &Arc<PartitionLog>, wall_ms| {
+        log.check_and_append(&batch_with(0, 1, 2500, None, NOW + DAY), LeaderEpoch(1), wall_ms).unwrap()
     };
     (0..2).for_each(|_| drop(append(&log, NOW)));
     node.store.close_clean(None).unwrap();
@@ -259,8 +259,8 @@ fn a_clock_that_was_ahead_does_not_stop_compaction() {
         log.check_and_append(&batch(1, 1, 2500), LeaderEpoch(1), NOW + 1000 * hour).unwrap();
     }
     log.set_retention_bound(log.log_end());
-    let passes_at = |now_ms| {
-        node.store.compact(now_ms, 1 << 20, true);
+    let passes_at = |wall_ms| {
+        node.store.compact(wall_ms, 1 << 20, true);
         node.run();
         node.store.compaction_stats().passes
     };

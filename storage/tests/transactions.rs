@@ -1,8 +1,9 @@
-//! Transactions in one log: markers, the stable end, aborted transactions, and what deletion and compaction do to them.
+//! Transactions in one log: markers, the last stable offset, aborted transactions, and what deletion and compaction do
+//! to them.
 
 use crate::common::{NOW, Node, files, log_config};
 use crate::keyed::headers;
-use crate::transactional::{Transactional, batch};
+use crate::transactional::{TransactionalLog, batch};
 use bytes::Bytes;
 use std::path::Path;
 use std::time::Duration;
@@ -20,13 +21,13 @@ const DAY_MS: i64 = 86_400_000;
 const TWO_DAYS: Duration = Duration::from_secs(2 * 86_400);
 
 /// A log with one batch in each segment.
-fn open() -> Transactional {
-    Transactional::open(1, LogConfig { segment_bytes: 1, retention_ms: None, ..log_config() })
+fn open() -> TransactionalLog {
+    TransactionalLog::open(1, LogConfig { segment_bytes: 1, retention_ms: None, ..log_config() })
 }
 
-fn compacted() -> Transactional {
+fn compacted() -> TransactionalLog {
     let compaction = CompactionConfig { delete_retention_ms: 1_000, min_dirty_ppm: 0, ..Default::default() };
-    Transactional::open(1, LogConfig { compaction: Some(compaction), ..open().config })
+    TransactionalLog::open(1, LogConfig { compaction: Some(compaction), ..open().config })
 }
 
 fn key(key: u8) -> [(u8, bool); 1] {
@@ -34,7 +35,7 @@ fn key(key: u8) -> [(u8, bool); 1] {
 }
 
 /// Adds a dirty segment, and compacts everything before the active one.
-fn pass(it: &mut Transactional, held_by_all: i64) {
+fn pass(it: &mut TransactionalLog, held_by_all: i64) {
     it.write(None, &key(200));
     it.write(None, &key(200));
     it.replicate(0);
@@ -42,7 +43,7 @@ fn pass(it: &mut Transactional, held_by_all: i64) {
     it.check();
 }
 
-fn markers(it: &Transactional) -> Vec<i64> {
+fn markers(it: &TransactionalLog) -> Vec<i64> {
     headers(&it.log())
         .iter()
         .filter(|header| header.is_control())
@@ -50,12 +51,12 @@ fn markers(it: &Transactional) -> Vec<i64> {
         .collect()
 }
 
-fn append(it: &Transactional, bytes: &Bytes) -> Result<(), AppendError> {
+fn append(it: &TransactionalLog, bytes: &Bytes) -> Result<(), AppendError> {
     it.log().check_and_append(bytes, LeaderEpoch(it.epoch), NOW).map(|_| ())
 }
 
 #[test]
-fn a_transaction_holds_the_stable_end_until_its_marker_is_below_the_high_watermark() {
+fn a_transaction_holds_the_last_stable_offset_until_its_marker_is_below_the_high_watermark() {
     let mut it = open();
     it.write(None, &key(0));
     assert!(!it.log().has_transactions());
@@ -64,7 +65,7 @@ fn a_transaction_holds_the_stable_end_until_its_marker_is_below_the_high_waterma
     it.end(1, Committed, true);
     it.end(2, Aborted, true);
     let log = it.log();
-    assert_eq!([0, 1, 2, 3, 4, 5].map(|end| log.stable_end(Offset(end)).get()), [0, 1, 1, 1, 2, 5]);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|end| log.last_stable_offset(Offset(end)).get()), [0, 1, 1, 1, 2, 5]);
     let aborted =
         AbortedTransaction { producer: ProducerId(2), first_offset: Offset(2), marker_offset: Offset(4) };
     assert_eq!(log.aborted(Offset(0)..Offset(2)).unwrap(), []);
@@ -120,15 +121,15 @@ fn a_replica_that_began_at_a_marker_lets_its_producer_continue() {
 }
 
 #[test]
-fn the_cached_stable_end_loads_nothing() {
+fn the_cached_last_stable_offset_loads_nothing() {
     let mut it = open();
     it.write(Some(1), &key(0));
     it.node.run();
     let it = it.restart(Node::kill, 0);
     let log = it.log();
-    assert_eq!(log.stable_end_cached(Offset(1)), None);
+    assert_eq!(log.cached_last_stable_offset(Offset(1)), None);
     log.prepare_append().unwrap();
-    assert_eq!(log.stable_end_cached(Offset(1)), Some(Offset(0)));
+    assert_eq!(log.cached_last_stable_offset(Offset(1)), Some(Offset(0)));
 }
 
 #[test]
@@ -161,9 +162,9 @@ fn only_producers_with_nothing_undecided_expire() {
 }
 
 #[test]
-fn retention_waits_for_the_stable_end_and_for_confirmations_but_delete_records_does_not() {
-    let mut it = Transactional::open(1, LogConfig { retention_bytes: Some(0), ..open().config });
-    let start_after_retention = |it: &mut Transactional| {
+fn retention_waits_for_the_last_stable_offset_and_for_confirmations_but_delete_records_does_not() {
+    let mut it = TransactionalLog::open(1, LogConfig { retention_bytes: Some(0), ..open().config });
+    let start_after_retention = |it: &mut TransactionalLog| {
         it.replicate(0);
         it.node.store.maintain(Some(NOW), |_| true);
         it.log().log_start().get()
@@ -183,12 +184,12 @@ fn retention_waits_for_the_stable_end_and_for_confirmations_but_delete_records_d
     it.log().set_unconfirmed_marker(None);
     assert_eq!(start_after_retention(&mut it), first);
     it.log().advance_log_start(Offset(first + 1)).unwrap();
-    assert_eq!(it.log().stable_end(Offset(first + 2)), Offset(first + 1));
+    assert_eq!(it.log().last_stable_offset(Offset(first + 2)), Offset(first + 1));
 }
 
 #[test]
 fn new_formats_are_written_only_once_there_are_transactions() {
-    let magics = |it: &Transactional| {
+    let magics = |it: &TransactionalLog| {
         it.node.checkpoint();
         let indexes = files(&it.node.disk, ".index").into_iter().map(|(path, _)| path);
         let paths = indexes.chain([Path::new("/data/checkpoint").to_owned()]);
@@ -221,9 +222,9 @@ fn a_damaged_marker_is_never_taken_for_a_missing_one() {
     let it = it.restart(Node::kill, u64::MAX);
     let log = it.log();
     assert!(matches!(log.aborted(Offset(0)..Offset(1)), Err(ReadError::DamagedRange { .. })));
-    assert_eq!(crate::mending::ranges(&log), [(marker, marker + 1)]);
+    assert_eq!(crate::range_repair::ranges(&log), [(marker, marker + 1)]);
     assert_eq!(log.accept_loss(Offset(0)..Offset(4)).unwrap().aborted.len(), 1);
-    assert_eq!(log.stable_end(Offset(4)), Offset(4));
+    assert_eq!(log.last_stable_offset(Offset(4)), Offset(4));
     assert_eq!(Vec::from_iter(crate::transactional::read_committed(&log, 4, 1 << 20).into_keys()), [2]);
 }
 

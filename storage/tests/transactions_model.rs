@@ -2,7 +2,7 @@
 //! compactions, lost indexes and ends of the process.
 
 use crate::common::{NOW, Node, log_config};
-use crate::transactional::Transactional;
+use crate::transactional::TransactionalLog;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::time::Duration;
@@ -97,7 +97,7 @@ fn config() -> impl Strategy<Value = LogConfig> {
     })
 }
 
-fn apply(mut it: Transactional, op: &Op) -> Transactional {
+fn apply(mut it: TransactionalLog, op: &Op) -> TransactionalLog {
     let log = it.log();
     match *op {
         Op::Write { producer, ref keys } => drop(it.write(producer, keys)),
@@ -120,7 +120,7 @@ fn apply(mut it: Transactional, op: &Op) -> Transactional {
             log.advance_log_start(log.log_start().plus(by).min(Offset(it.high_watermark))).unwrap();
         }
         Op::Retention => {
-            let bound = it.stable_end(it.high_watermark, log.log_start().get());
+            let bound = it.last_stable_offset(it.high_watermark, log.log_start().get());
             it.node.store.maintain(Some(it.now), |_| true);
             assert!(log.log_start().get() <= bound, "retention stays below the stable end");
         }
@@ -173,7 +173,7 @@ proptest! {
         config in config(),
         ops in proptest::collection::vec(op(), 1..200),
     ) {
-        let it = ops.iter().fold(Transactional::open(seed, config), apply);
+        let it = ops.iter().fold(TransactionalLog::open(seed, config), apply);
         it.check();
         it.check_log(&it.copy().1);
     }

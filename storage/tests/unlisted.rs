@@ -1,9 +1,9 @@
 //! Starts that find a repaired segment which no checkpoint lists.
 
 use crate::common::*;
-use crate::mending::*;
+use crate::range_repair::*;
 use crate::ranges_state::{committed, with_damage};
-use crate::transactional::{Transactional, read_committed};
+use crate::transactional::{TransactionalLog, read_committed};
 use std::path::{Path, PathBuf};
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_record::{LeaderEpoch, Offset, filler_batch};
@@ -24,7 +24,7 @@ fn written() -> Node {
 /// Returns the path of the new file.
 fn repair_from_memory(node: &Node) -> PathBuf {
     assert!(!node.store.scrub(&mut ScrubCursor::default(), 1 << 30).is_empty(), "damage is found");
-    assert_eq!(node.store.examine_doubts(), [tp(0)], "the cache has the batches");
+    assert_eq!(node.store.recheck_suspect_logs(), [tp(0)], "the cache has the batches");
     segments(&node.disk).into_iter().max().unwrap().0
 }
 
@@ -41,7 +41,7 @@ fn check_repaired_end(flush: FlushMode) {
     log.check_and_append(&batch(3, 2, 300), LeaderEpoch(1), NOW).unwrap();
     node.host.run_named("journal").unwrap();
     let last = readable(&log)[&6].clone();
-    let (path, bytes) = place_of(&node.disk, 6);
+    let (path, bytes) = position_of(&node.disk, 6);
     zero(&node.disk, &path, bytes);
     repair_from_memory(&node);
     let node = Node::open(&node.kill());
@@ -112,7 +112,7 @@ fn a_truncation_inside_a_repaired_range_keeps_the_batches_before_it() {
     node.store.scrub(&mut ScrubCursor::default(), 1 << 30);
     node.checkpoint();
     assert_eq!(ranges(&node.log(0)), [(2, 6)], "one hole");
-    assert_eq!(node.store.examine_doubts(), [tp(0)], "the cache has the batches");
+    assert_eq!(node.store.recheck_suspect_logs(), [tp(0)], "the cache has the batches");
     node.log(0).truncate_to(Offset(4)).unwrap();
     node.host.run_named("journal").unwrap();
     let node = Node::open(&node.kill());
@@ -121,15 +121,15 @@ fn a_truncation_inside_a_repaired_range_keeps_the_batches_before_it() {
 
 #[test]
 fn a_compacted_file_of_the_same_size_revives_no_key_and_is_kept() {
-    let mut it = Transactional::open(1, LogConfig { segment_bytes: 160, ..log_config() });
+    let mut it = TransactionalLog::open(1, LogConfig { segment_bytes: 160, ..log_config() });
     for put in [(0, false), (1, false), (0, true), (2, false), (3, false)] {
         it.write(None, &[put]);
     }
     it.node.checkpoint();
     let batches = readable(&it.log());
     let disk = it.node.kill();
-    let (path, place) = place_of(&disk, 2);
-    assert_eq!((place.start, &place_of(&disk, 3).0), (0, &path), "two batches in each segment");
+    let (path, place) = position_of(&disk, 2);
+    assert_eq!((place.start, &position_of(&disk, 3).0), (0, &path), "two batches in each segment");
     // The beginning of an output that joins two segments, without the tombstone.
     let filler = filler_batch(Offset(2), Offset(2), LeaderEpoch(1));
     let mut output = [&filler[..], &batches[&3][..], &batches[&4][..]].concat();
@@ -145,11 +145,11 @@ fn a_compacted_file_of_the_same_size_revives_no_key_and_is_kept() {
 fn a_stray_file_with_the_highest_number_does_not_break_the_next_repair() {
     let node = written();
     let highest = (1 << 55) + (1 << 54) - 50_000_000;
-    node.disk.write_file_atomically(&beside(&place_of(&node.disk, 0).0, 0, highest), b"x").unwrap();
+    node.disk.write_file_atomically(&beside(&position_of(&node.disk, 0).0, 0, highest), b"x").unwrap();
     flip(&node.disk, 0);
     let node = Node::open(&node.kill());
     find_damage(&node.log(0));
-    mend(&node.log(0), &written().log(0), false).unwrap();
+    repair_from_source(&node.log(0), &written().log(0), false).unwrap();
     node.checkpoint();
 }
 
@@ -193,7 +193,7 @@ fn a_crash_at_any_step_of_the_start_keeps_the_repair() {
 #[test]
 fn a_marker_from_an_unlisted_file_ends_its_transaction() {
     let written = || {
-        let mut it = Transactional::open(1, log_config());
+        let mut it = TransactionalLog::open(1, log_config());
         for outcome in [Aborted, Committed] {
             it.write(Some(1), &[(0, false)]);
             it.end(1, outcome, false);
@@ -202,7 +202,7 @@ fn a_marker_from_an_unlisted_file_ends_its_transaction() {
     };
     let it = with_damage(written(), 1, u64::MAX);
     let source = written();
-    mend(&it.log(), &source.log(), false).unwrap();
+    repair_from_source(&it.log(), &source.log(), false).unwrap();
     let it = it.restart(Node::power_loss, 0);
     assert_eq!(committed(&it.log()), [2]);
     assert_eq!(read_committed(&it.log(), 4, 1), read_committed(&source.log(), 4, 1));
@@ -213,7 +213,7 @@ fn with_damaged_output() -> (SimDisk, PathBuf) {
     let node = written();
     flip(&node.disk, 0);
     let disk = node.kill();
-    let path = place_of(&disk, 0).0;
+    let path = position_of(&disk, 0).0;
     let output = beside(&path, 0, 50_000_100);
     disk.write_file_atomically(&output, &disk.peek(&path).unwrap()).unwrap();
     (disk, output)
@@ -243,12 +243,12 @@ fn a_start_succeeds_if_a_file_cannot_be_set_aside_yet() {
 
 #[test]
 fn an_output_from_before_a_loss_revives_no_aborted_record() {
-    let mut it = Transactional::open(1, log_config());
+    let mut it = TransactionalLog::open(1, log_config());
     it.write(Some(1), &[(0, false)]);
     it.write(Some(2), &[(1, false)]);
     it.end(1, Aborted, false);
     let mut it = with_damage(it, 2, u64::MAX);
-    let path = place_of(&it.node.disk, 0).0;
+    let path = position_of(&it.node.disk, 0).0;
     let older = it.node.disk.peek(&path).unwrap();
     assert_eq!(it.log().accept_loss(ALL).unwrap().aborted.len(), 2, "their batches become fillers");
     it.write(Some(1), &[(2, false)]);

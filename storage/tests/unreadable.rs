@@ -2,7 +2,7 @@
 //! stays unreadable counts as damaged.
 
 use crate::common::*;
-use crate::mending::{ALL, find_damage, mend, ranges};
+use crate::range_repair::{ALL, find_damage, ranges, repair_from_source};
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,11 +23,11 @@ pub fn append(node: &Node, log: i32, id: u64) -> Result<Offset, AppendError> {
     Ok(appended.base_offset)
 }
 
-/// Lets this many seconds of the process's life pass, with a look at doubtful places each second.
+/// Advances the uptime by this many seconds, and rechecks the suspect logs each second.
 pub fn pass(node: &Node, seconds: std::ops::Range<u64>) {
     for second in seconds {
         node.store.set_uptime(Duration::from_secs(second));
-        node.store.examine_doubts();
+        node.store.recheck_suspect_logs();
     }
 }
 
@@ -61,7 +61,7 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
         disk.remove_file(&index).unwrap();
     }
     let peer = Node::open(&disk.fork(1));
-    disk.spoil(&path, len - 1, None).unwrap();
+    disk.make_unreadable(&path, len - 1, None).unwrap();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged, []);
     for second in 0..10 {
@@ -78,7 +78,7 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
     assert!(!node.store.is_failed());
 
     // It is repaired where it cannot be read, and the next start finds a good log.
-    mend(&node.log(0), &peer.log(0), false).unwrap();
+    repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
     append(&node, 0, 51).unwrap();
     node.run();
     let node = Node::open(&node.power_loss());
@@ -149,7 +149,7 @@ fn a_range_is_taken_back_when_the_bytes_are_good_again() {
     let path = &segments[1].0;
     let expected = see(&Node::open(&disk.fork(1)).log(0));
     // The disk does not return the segment for a long time, or a program has renamed it.
-    let spoil = |disk: &SimDisk| disk.spoil(path, 0, None).unwrap();
+    let make_unreadable = |disk: &SimDisk| disk.make_unreadable(path, 0, None).unwrap();
     let heal = |disk: &SimDisk| {
         let bytes = disk.read_durable(path).unwrap();
         let file = disk.open(path, OpenMode::ReadWrite).unwrap();
@@ -158,7 +158,7 @@ fn a_range_is_taken_back_when_the_bytes_are_good_again() {
     let aside = Path::new("/data/aside");
     let hide = |disk: &SimDisk| disk.rename(path, aside).unwrap();
     let show = |disk: &SimDisk| disk.rename(aside, path).unwrap();
-    let cases: [(&Change<'_>, &Change<'_>); 2] = [(&spoil, &heal), (&hide, &show)];
+    let cases: [(&Change<'_>, &Change<'_>); 2] = [(&make_unreadable, &heal), (&hide, &show)];
     for (break_it, mend_it) in cases {
         for restarts in [false, true] {
             let disk = disk.fork(2);
@@ -264,13 +264,13 @@ fn a_cut_at_a_mark_keeps_the_intact_batches_behind_it() {
         pass(&node, 0..2);
         node.run();
         disk.set_crash_at_op(disk.op_count() + crash_after);
-        let _ = node.log(0).repair();
+        let _ = node.log(0).truncate_lost_end();
         let _ = node.host.run_all();
         let node = Node::open(&node.power_loss());
         if node.log(0).log_end() > Offset(6) {
             assert!(crash_after < 10_000);
             node.log(0).mark_damaged(Offset(6));
-            node.log(0).repair().unwrap();
+            node.log(0).truncate_lost_end().unwrap();
         }
         assert_eq!(check_consistent(&node.log(0)).end, 6);
         node.checkpoint();
@@ -291,7 +291,7 @@ fn a_closed_segment_with_an_unreadable_part_is_found_by_the_scrub_and_repaired()
     let peer = Node::open(&disk.fork(1));
     for (at, place) in [(1, 0), (1, segments[1].1 - 1)] {
         let disk = disk.fork(at as u64);
-        disk.spoil(&segments[at].0, place, None).unwrap();
+        disk.make_unreadable(&segments[at].0, place, None).unwrap();
         let node = Node::open(&disk);
         let mut cursor = ScrubCursor::default();
         for second in 0..13 {
@@ -301,7 +301,7 @@ fn a_closed_segment_with_an_unreadable_part_is_found_by_the_scrub_and_repaired()
         node.run();
         let node = Node::open(&node.kill());
         assert_eq!(ranges(&node.log(0)), [(4, 8)]);
-        mend(&node.log(0), &peer.log(0), false).unwrap();
+        repair_from_source(&node.log(0), &peer.log(0), false).unwrap();
         append(&node, 0, 50).unwrap();
         node.run();
         assert!(!node.store.is_failed());
@@ -316,7 +316,7 @@ fn an_unreadable_checkpoint_is_replaced_by_its_copy() {
     for names in [&["checkpoint"][..], &["checkpoint.copy"], &["checkpoint", "checkpoint.copy"]] {
         let disk = disk.fork(2);
         for name in names {
-            disk.spoil(&Path::new(ROOT).join(name), 0, None).unwrap();
+            disk.make_unreadable(&Path::new(ROOT).join(name), 0, None).unwrap();
         }
         match Node::try_open(&disk) {
             Ok(node) => {
@@ -348,7 +348,7 @@ fn an_unreadable_part_of_the_journal_concerns_only_the_logs_in_it() {
     // Each group has two pages. The second one holds only a part of a payload.
     for (group, damaged) in [(0, vec![0]), (1, vec![1]), (2, vec![0]), (5, vec![])] {
         let disk = disk.fork(group);
-        disk.spoil(&journal.0, (2 * group + 1) * PAGE, None).unwrap();
+        disk.make_unreadable(&journal.0, (2 * group + 1) * PAGE, None).unwrap();
         let node = Node::open(&disk);
         let found: Vec<i32> = node.store.suspect_logs().iter().map(|tp| tp.partition.get()).collect();
         assert_eq!((found, node.report.torn_tail), (damaged, group == 5), "group {group}");
@@ -378,7 +378,7 @@ fn with_three_groups() -> (SimDisk, PathBuf) {
 fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
     for first in [0, 1] {
         let (disk, journal) = with_three_groups();
-        (first..3).for_each(|page| disk.spoil(&journal, page * PAGE, None).unwrap());
+        (first..3).for_each(|page| disk.make_unreadable(&journal, page * PAGE, None).unwrap());
         let node = Node::open(&disk);
         let damaged = |node: &Node| node.report.damaged.iter().map(|it| (it.tp, it.from)).collect::<Vec<_>>();
         let expected = [(tp(0), Offset(3)), (tp(1), Offset(1))];
@@ -388,7 +388,7 @@ fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
         disk.heal();
         let node = Node::open(&node.kill());
         assert_eq!(damaged(&node), expected);
-        let ends = [0, 1].map(|log| node.log(log).repair().unwrap());
+        let ends = [0, 1].map(|log| node.log(log).truncate_lost_end().unwrap());
         append(&node, 0, 50).unwrap();
         node.run();
         let node = Node::open(&node.power_loss());
@@ -400,7 +400,7 @@ fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
 #[test]
 fn a_start_that_fails_before_its_checkpoint_does_not_forget_a_lost_log() {
     let (disk, journal) = with_three_groups();
-    (1..3).for_each(|page| disk.spoil(&journal, page * PAGE, None).unwrap());
+    (1..3).for_each(|page| disk.make_unreadable(&journal, page * PAGE, None).unwrap());
     disk.inject(SimFault::enospc(SimOp::Write).on("checkpoint").always());
     assert!(Node::try_open(&disk).is_err());
     disk.clear_faults();
@@ -423,7 +423,7 @@ fn unreadable_blocks_that_begin_inside_the_table_of_a_group_are_not_taken_for_th
     let disk = node.kill();
     let [(journal, len)] = &files(&disk, ".journal")[..] else { panic!("so little is one file") };
     // The header of the second group, in the second page, stays readable.
-    (2..len / PAGE).for_each(|page| disk.spoil(journal, page * PAGE, None).unwrap());
+    (2..len / PAGE).for_each(|page| disk.make_unreadable(journal, page * PAGE, None).unwrap());
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0)]);
 }
@@ -433,7 +433,7 @@ fn one_unreadable_block_at_the_end_of_the_journal_is_a_torn_group() {
     let (disk, journal) = with_three_groups();
     // Nothing says any more that the last group was durable.
     disk.power_loss_with(UnsyncedData::Lost);
-    disk.spoil(&journal, 2 * PAGE, None).unwrap();
+    disk.make_unreadable(&journal, 2 * PAGE, None).unwrap();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged, []);
     assert_eq!(check_consistent(&node.log(0)).end, 3);
@@ -452,7 +452,7 @@ fn unreadable_bytes_that_the_journal_refers_to_are_damage_of_their_log() {
     drop(node);
     disk.power_loss_with(UnsyncedData::Lost);
     let (path, _) = files(&disk, "-0/").into_iter().find(|(path, _)| is_segment(path)).unwrap();
-    disk.spoil(&path, 0, None).unwrap();
+    disk.make_unreadable(&path, 0, None).unwrap();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0)]);
     assert_eq!(check_consistent(&node.log(1)).end, 3);
@@ -469,10 +469,10 @@ proptest! {
         place in prop_oneof![Just("journal/"), Just("logs/"), Just(".log"), Just(".index"), Just("checkpoint.copy")],
         power_loss: bool,
     ) {
-        let it = Modelled::after(seed, appends);
+        let it = ModelledStore::after(seed, appends);
         let logs = it.logs.clone();
         let disk = if power_loss { it.node.power_loss() } else { it.node.kill() };
-        disk.spoil_randomly(place, pages, None);
+        disk.make_pages_unreadable(place, pages, None);
         let mut node = Node::open(&disk);
         let mut second = 0;
         for (n, history) in &logs {
@@ -481,8 +481,8 @@ proptest! {
             while second < 400 * (i64::from(*n) + 1) as u64 {
                 second += 1;
                 pass(&node, second..second + 1);
-                if log.damaged().is_some() {
-                    let _ = log.repair();
+                if log.lost_end_mark().is_some() {
+                    let _ = log.truncate_lost_end();
                     continue;
                 }
                 match read_all(&node, *n) {

@@ -67,7 +67,7 @@ fn logs_that_are_unmounted_from_a_running_store_are_not_damaged() {
     let logs = Path::new(ROOT).join("logs");
     disk.remove_dir_all(&logs).unwrap();
     disk.rename(&away, &logs).unwrap();
-    assert_eq!(node.log(0).damaged(), None);
+    assert_eq!(node.log(0).lost_end_mark(), None);
     assert_eq!(read_all(&node, 0).unwrap(), Offset(20));
     assert_eq!(append(&node, 2, 50).unwrap(), Offset(0));
 }

@@ -90,7 +90,7 @@ async fn merge(
         let next = file.as_mut().map(BatchReader::next_batch).transpose()?.flatten();
         let base = next.as_ref().map_or(i64::MAX, |(header, _)| header.base_offset().get());
         while let Some((source, part)) = plan.source.zip(parts.next_if(|part| part.offsets.start < base)) {
-            copy.run(source, &part.dir, &part.survey.pieces, part.offsets.clone()).await?;
+            copy.run(source, &part.dir, &part.bucket_log.spans, part.offsets.clone()).await?;
         }
         let (Some((header, batch)), Some(file)) = (next, &file) else { return Ok(()) };
         if base.max(present.get()) < copy.log.to || header.next_offset().get() > partition.end {

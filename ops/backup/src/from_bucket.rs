@@ -15,7 +15,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
-use strandline_bucket::{Bucket, Piece, TopicDescription};
+use strandline_bucket::{Bucket, ObjectSpan, TopicDescription};
 use strandline_client::{Admin, Client, TopicPartition};
 
 /// The records to restore from a bucket.
@@ -125,8 +125,8 @@ impl BucketTopic {
     }
 
     fn bytes(&self) -> u64 {
-        let pieces = self.partitions.values().flat_map(|(_, survey)| &survey.pieces);
-        pieces.fold(0, |sum, piece| sum.saturating_add(piece.bytes))
+        let spans = self.partitions.values().flat_map(|(_, bucket_log)| &bucket_log.spans);
+        spans.fold(0, |sum, span| sum.saturating_add(span.bytes))
     }
 
     fn without_records(&self) -> TopicBackup {
@@ -175,7 +175,8 @@ async fn find(
     for cluster in source.directories("").await?.iter().filter(is_cluster) {
         for path in source.directories(cluster).await? {
             let topic = source.survey(path, &wants).await?;
-            if !wants(&topic) || topic.partitions.values().all(|(_, survey)| survey.pieces.is_empty()) {
+            if !wants(&topic) || topic.partitions.values().all(|(_, bucket_log)| bucket_log.spans.is_empty())
+            {
                 continue;
             }
             if topic.has_ended {
@@ -241,18 +242,20 @@ async fn fill(
         for (number, copied) in (0_u32..).zip(&mut topic.partitions) {
             let log = Appender::new(restore.clone(), &empty, number as usize, progress);
             match found.partitions.get(&number) {
-                Some((dir, survey)) => copies.push((PartitionCopy::new(log, since_ms), copied, dir, survey)),
+                Some((dir, bucket_log)) => {
+                    copies.push((PartitionCopy::new(log, since_ms), copied, dir, bucket_log))
+                }
                 None => report.absent.push(log.tp),
             }
         }
     }
     progress(Progress::Began(Pass::Restore, copies.len()));
-    let copies = stream::iter(copies).map(|(mut copy, copied, dir, survey)| async move {
-        let is_old = |piece: &&Piece| since_ms.is_some_and(|ms| piece.name.max_timestamp_ms < ms);
-        let (old, wanted) = survey.pieces.split_at(survey.pieces.iter().take_while(is_old).count());
+    let copies = stream::iter(copies).map(|(mut copy, copied, dir, bucket_log)| async move {
+        let is_old = |span: &&ObjectSpan| since_ms.is_some_and(|ms| span.name.max_timestamp_ms < ms);
+        let (old, wanted) = bucket_log.spans.split_at(bucket_log.spans.iter().take_while(is_old).count());
         let start =
-            old.last().map(|piece| piece.end).or(survey.start.map(|(_, start)| start)).unwrap_or_default();
-        let end = wanted.last().map_or(start, |piece| piece.end);
+            old.last().map(|span| span.end).or(bucket_log.start.map(|(_, start)| start)).unwrap_or_default();
+        let end = wanted.last().map_or(start, |span| span.end);
         copy.run(source, dir, wanted, start.get()..end.get()).await?;
         copy.log.finish(admin, &copy.copied).await?;
         progress(Progress::Partition(Pass::Restore, &copy.log.tp, copy.copied.bytes));

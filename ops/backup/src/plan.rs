@@ -14,7 +14,7 @@ use crate::source::{BucketTopic, Source};
 use crate::{RETENTION, count};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use strandline_bucket::{PartitionDir, Survey};
+use strandline_bucket::{BucketLog, PartitionDir};
 use strandline_client::TopicPartition;
 use strandline_record::RunName;
 
@@ -37,7 +37,7 @@ pub(crate) struct Plan<'a> {
 /// Consecutive offsets in one directory of the bucket.
 pub(crate) struct BucketRange {
     pub dir: PartitionDir,
-    pub survey: Survey,
+    pub bucket_log: BucketLog,
     pub offsets: Range<i64>,
 }
 
@@ -131,11 +131,11 @@ impl Plan<'_> {
             let tp = TopicPartition::new(name.as_str(), number as i32);
             let now = newest.and_then(|found| found.partitions.get(&number));
             let then = match partition.last_run() {
-                Some((dir, run)) => Some((dir, Survey::until(&dir, &source.list(&dir).await?, Some(run)))),
+                Some((dir, run)) => Some((dir, BucketLog::until(&dir, &source.list(&dir).await?, Some(run)))),
                 None => now.cloned(),
             };
             let first = if by_name { 0 } else { partition.first_offset() };
-            let Some((dir, survey)) = then else {
+            let Some((dir, bucket_log)) = then else {
                 self.losses.extend((first < partition.start).then(|| {
                     format!(
                         "{tp} lacks the offsets {first} to {}: the bucket has no objects of it",
@@ -144,18 +144,18 @@ impl Plan<'_> {
                 }));
                 continue;
             };
-            let kept = start_of(&survey).max(first).min(partition.start);
+            let kept = start_of(&bucket_log).max(first).min(partition.start);
             expired += if by_name { 0 } else { kept - first };
-            let gaps = partition.take_gaps(start_of(&survey));
+            let gaps = partition.take_gaps(start_of(&bucket_log));
             let wanted = std::iter::once(kept..partition.start).chain(gaps);
             let mut parts: Vec<BucketRange> =
-                wanted.map(|offsets| BucketRange::new(dir, &survey, offsets)).collect();
+                wanted.map(|offsets| BucketRange::new(dir, &bucket_log, offsets)).collect();
             if let Some((now_dir, now)) = now {
-                let end = now.pieces.last().map_or(0, |piece| piece.end.get());
+                let end = now.spans.last().map_or(0, |span| span.end.get());
                 let tail = BucketRange::new(*now_dir, now, start_of(now).max(partition.end)..end);
                 // A rewind, or an older copy of the cluster, replaces runs that were agreed.
                 let last = partition.remote.as_ref().map_or(0, |remote| remote.end.min(partition.end)) - 1;
-                if *now_dir == dir && run_at(&survey, last) != run_at(now, last) {
+                if *now_dir == dir && run_at(&bucket_log, last) != run_at(now, last) {
                     self.remarks.push(format!(
                         "the bucket's later records of {tp} are of another history, and left out"
                     ));
@@ -207,22 +207,22 @@ impl Plan<'_> {
 }
 
 impl BucketRange {
-    fn new(dir: PartitionDir, survey: &Survey, offsets: Range<i64>) -> BucketRange {
-        let all = survey.pieces.iter().copied();
-        let pieces =
+    fn new(dir: PartitionDir, bucket_log: &BucketLog, offsets: Range<i64>) -> BucketRange {
+        let all = bucket_log.spans.iter().copied();
+        let spans =
             all.filter(|it| it.name.base.get().max(offsets.start) < it.end.get().min(offsets.end)).collect();
-        BucketRange { dir, survey: Survey { start: survey.start, pieces }, offsets }
+        BucketRange { dir, bucket_log: BucketLog { start: bucket_log.start, spans }, offsets }
     }
 }
 
-fn start_of(survey: &Survey) -> i64 {
-    survey.start.map_or(0, |(_, start)| start.get())
+fn start_of(bucket_log: &BucketLog) -> i64 {
+    bucket_log.start.map_or(0, |(_, start)| start.get())
 }
 
-fn run_at(survey: &Survey, offset: i64) -> Option<RunName> {
-    survey
-        .pieces
+fn run_at(bucket_log: &BucketLog, offset: i64) -> Option<RunName> {
+    bucket_log
+        .spans
         .iter()
         .find(|it| (it.name.base.get()..it.end.get()).contains(&offset))
-        .map(|piece| piece.run)
+        .map(|span| span.run)
 }

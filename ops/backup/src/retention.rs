@@ -176,10 +176,10 @@ async fn min_retention_of_backup(
             first_ms = first.map(|(header, _)| header.max_timestamp());
         }
         for part in parts.into_iter().flatten() {
-            bytes = part.survey.pieces.iter().fold(bytes, |sum, piece| sum.saturating_add(piece.bytes));
-            if let Some((source, piece)) = plan.source.zip(part.survey.pieces.first()) {
+            bytes = part.bucket_log.spans.iter().fold(bytes, |sum, span| sum.saturating_add(span.bytes));
+            if let Some((source, span)) = plan.source.zip(part.bucket_log.spans.first()) {
                 minimum.add(
-                    Some(source.first_timestamp(&part.dir, piece, part.offsets.start).await?),
+                    Some(source.first_timestamp(&part.dir, span, part.offsets.start).await?),
                     wall_ms,
                     0,
                 );

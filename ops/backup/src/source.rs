@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_bucket::{
-    Bucket, BucketError, Header, Listed, PartitionDir, Piece, StoredObject, Survey, TopicDescription,
+    Bucket, BucketError, BucketLog, Header, ListedObject, ObjectSpan, PartitionDir, StoredObject,
+    TopicDescription,
 };
 use strandline_record::{GAP_MAX, Offset, committed_in_log};
 use tokio::time::Instant;
@@ -32,7 +33,7 @@ pub(crate) struct BucketTopic {
     /// Whether the topic was deleted, or its tiering disabled.
     pub has_ended: bool,
     /// The partitions that have a log start or records.
-    pub partitions: BTreeMap<u32, (PartitionDir, Survey)>,
+    pub partitions: BTreeMap<u32, (PartitionDir, BucketLog)>,
 }
 
 impl BucketTopic {
@@ -82,24 +83,29 @@ impl<'a> Source<'a> {
         Ok(names.iter().map(|name| format!("{path}/{name}").trim_start_matches('/').to_owned()).collect())
     }
 
-    pub async fn list(self, dir: &PartitionDir) -> Result<Vec<Listed>, Failure> {
+    pub async fn list(self, dir: &PartitionDir) -> Result<Vec<ListedObject>, Failure> {
         let path = dir.path();
         self.call(async || self.bucket.list(&path).await).await
     }
 
-    fn object(self, dir: &PartitionDir, piece: &Piece) -> StoredObject<'a> {
+    fn object(self, dir: &PartitionDir, span: &ObjectSpan) -> StoredObject<'a> {
         StoredObject {
             bucket: self.bucket,
-            path: dir.object(piece.run, &piece.name),
-            name: piece.name,
-            bytes: piece.bytes,
+            path: dir.object(span.run, &span.name),
+            name: span.name,
+            bytes: span.bytes,
         }
     }
 
     /// Returns the timestamp of an object's first committed batch from `from` on, or its largest one if that cannot
     /// be read.
-    pub async fn first_timestamp(self, dir: &PartitionDir, piece: &Piece, from: i64) -> Result<i64, Failure> {
-        let object = self.object(dir, piece);
+    pub async fn first_timestamp(
+        self,
+        dir: &PartitionDir,
+        span: &ObjectSpan,
+        from: i64,
+    ) -> Result<i64, Failure> {
+        let object = self.object(dir, span);
         let from = Offset(from);
         if let Ok(header) = self.call(async || object.header().await).await? {
             for block in header.blocks.iter().filter(|block| block.end > from) {
@@ -110,7 +116,7 @@ impl<'a> Source<'a> {
                 }
             }
         }
-        Ok(piece.name.max_timestamp_ms)
+        Ok(span.name.max_timestamp_ms)
     }
 
     /// Lists the partitions of a topic. Stops as soon as it has a name, if it is not wanted.
@@ -125,19 +131,19 @@ impl<'a> Source<'a> {
             let listing = self.list(&dir).await?;
             let ended = dir.ended();
             topic.has_ended |= listing.iter().any(|listed| listed.path == ended);
-            let survey = Survey::of(&dir, &listing);
-            for piece in survey.pieces.iter().rev() {
-                let object = self.object(&dir, piece);
+            let bucket_log = BucketLog::of(&dir, &listing);
+            for span in bucket_log.spans.iter().rev() {
+                let object = self.object(&dir, span);
                 let Ok(header) = self.call(async || object.header().await).await? else { continue };
                 // The number of partitions only grows, whatever the clocks say.
                 let known = (topic.description.partitions, topic.newest_ms);
-                if (header.topic.partitions, piece.name.age_time_ms) > known {
-                    (topic.description, topic.newest_ms) = (header.topic, piece.name.age_time_ms);
+                if (header.topic.partitions, span.name.age_time_ms) > known {
+                    (topic.description, topic.newest_ms) = (header.topic, span.name.age_time_ms);
                 }
                 break;
             }
-            if survey != Survey::default() {
-                topic.partitions.insert(dir.tp.partition.get() as u32, (dir, survey));
+            if bucket_log != BucketLog::default() {
+                topic.partitions.insert(dir.tp.partition.get() as u32, (dir, bucket_log));
             }
             if !topic.description.name.is_empty() && !wants(&topic) {
                 break;
@@ -162,12 +168,12 @@ impl<'a> PartitionCopy<'a> {
         PartitionCopy { log, copied: PartitionBackup::default(), since_ms, missing: Vec::new() }
     }
 
-    /// Copies `offsets` out of the `pieces` that overlap them.
+    /// Copies `offsets` out of the `spans` that overlap them.
     pub async fn run(
         &mut self,
         source: Source<'_>,
         dir: &PartitionDir,
-        pieces: &[Piece],
+        spans: &[ObjectSpan],
         offsets: Range<i64>,
     ) -> Result<(), Failure> {
         let end = Offset(offsets.end);
@@ -177,10 +183,10 @@ impl<'a> PartitionCopy<'a> {
             let message = format!("{} has an object with the impossible offset {end}; remove it", dir.path());
             return Err(Failure::new(Cause::Other, message));
         }
-        for piece in pieces {
-            self.lack(piece.name.base, &"no object has them");
-            let object = &source.object(dir, piece);
-            let until = piece.end.min(end);
+        for span in spans {
+            self.lack(span.name.base, &"no object has them");
+            let object = &source.object(dir, span);
+            let until = span.end.min(end);
             let header = match source.call(async || object.header().await).await? {
                 Ok(header) => header,
                 Err(error) => {

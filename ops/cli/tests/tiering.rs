@@ -4,7 +4,7 @@ use crate::common::{Cli, Dev, GUARD, NodeFlags, SingleNode, assert_says, partiti
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline_bucket::{Bucket, BucketConfig, PartitionDir, Store, Survey};
+use strandline_bucket::{Bucket, BucketConfig, BucketLog, PartitionDir, Store};
 use strandline_client::{Client, NewTopic, OffsetAndMetadata, Record, TopicPartition};
 
 const QUICK: [&str; 3] = ["--", "--remote-log-upload-interval-ms=10", "--log-retention-check-interval-ms=50"];
@@ -44,7 +44,7 @@ impl Source {
     }
 
     /// Waits until the partition's newest directory is `done`. Returns the file of its last object.
-    async fn wait(&self, done: impl Fn(&Survey) -> bool) -> PathBuf {
+    async fn wait(&self, done: impl Fn(&BucketLog) -> bool) -> PathBuf {
         let store =
             Store::open(&BucketConfig { location: self.bucket.clone(), ..Default::default() }).unwrap();
         let reached = async {
@@ -53,7 +53,7 @@ impl Source {
                 let dirs = listing.iter().filter_map(|object| PartitionDir::of(&object.path));
                 if let Some(dir) = dirs.filter(|dir| dir.tp.partition.get() == 0).max_by_key(|dir| dir.tier)
                     && let Some(last) =
-                        Some(Survey::of(&dir, &listing)).filter(&done).and_then(|mut it| it.pieces.pop())
+                        Some(BucketLog::of(&dir, &listing)).filter(&done).and_then(|mut it| it.spans.pop())
                 {
                     return Path::new(&self.bucket).join(dir.object(last.run, &last.name));
                 }
@@ -72,7 +72,7 @@ impl Source {
         wait_for("the upload to be committed", || {
             partitions(&self.dev.cli(), "t")[0]["tier"]["remote_end_offset"] == offset + 1
         });
-        self.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == offset + 1)).await
+        self.wait(|bucket_log| bucket_log.spans.last().is_some_and(|last| last.end.get() == offset + 1)).await
     }
 
     fn restore<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
@@ -98,10 +98,10 @@ async fn the_bucket_alone_restores_the_committed_records_from_the_log_start_on()
             transaction.commit().await.unwrap()
         }
     }
-    source.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == 8)).await;
+    source.wait(|bucket_log| bucket_log.spans.last().is_some_and(|last| last.end.get() == 8)).await;
     source.upload("late", 1).await;
     source.client.admin().delete_records(&tp(), Some(1)).await.unwrap();
-    source.wait(|survey| survey.start.is_some_and(|(_, start)| start.get() == 1)).await;
+    source.wait(|bucket_log| bucket_log.start.is_some_and(|(_, start)| start.get() == 1)).await;
 
     let target = SingleNode::start(&["--log-retention-bytes=1GiB"]);
     let report = target.cli.json(&source.restore(&[]));
@@ -159,7 +159,8 @@ async fn a_deleted_topic_comes_back_and_a_name_with_two_directories_needs_a_choi
     cli.refuses(&source.restore(&["--topic", "t"]), "", 2, &["several topics t", first]);
     cli.ok(&source.restore(&["--topic", first]));
     assert_eq!(records(&cli, "%v"), "a b ");
-    let copy = source.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == 2)).await;
+    let copy =
+        source.wait(|bucket_log| bucket_log.spans.last().is_some_and(|last| last.end.get() == 2)).await;
     assert!(copy != file && file.exists(), "the new topic has its own objects");
 }
 

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Bucket, BucketCall, BucketError, Entry, Listed, PartitionDir, Sizes};
+use strandline_bucket::{Bucket, BucketCall, BucketError, Entry, ListedObject, PartitionDir, UploadSizes};
 
 /// Sizes with which a few records fill blocks, objects and runs.
-pub const SMALL_SIZES: Sizes = Sizes { object_bytes: 4 << 10, block_bytes: 1 << 10, run_objects: 3 };
+pub const SMALL_SIZES: UploadSizes =
+    UploadSizes { object_bytes: 4 << 10, block_bytes: 1 << 10, run_objects: 3 };
 /// Every call takes time, so that a loop of calls cannot stop the clock.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
@@ -184,7 +185,7 @@ impl SimBucket {
     }
 
     /// The objects below a directory.
-    pub fn listing(&self, prefix: &str) -> Vec<Listed> {
+    pub fn listing(&self, prefix: &str) -> Vec<ListedObject> {
         self.store.lock().listing(prefix)
     }
 
@@ -206,9 +207,11 @@ impl SimBucket {
     }
 
     /// The objects that [`Self::lose_next`] has taken.
-    pub fn lost(&self) -> Vec<Listed> {
-        let listed =
-            |(path, content): (&String, &Bytes)| Listed { path: path.clone(), bytes: content.len() as u64 };
+    pub fn lost(&self) -> Vec<ListedObject> {
+        let listed = |(path, content): (&String, &Bytes)| ListedObject {
+            path: path.clone(),
+            bytes: content.len() as u64,
+        };
         self.store.lock().lost.iter().map(listed).collect()
     }
 
@@ -290,7 +293,7 @@ impl Bucket for SimBucket {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<Listed>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<ListedObject>> {
         Box::pin(async move {
             let call = Call::begin(self, |counts| counts.lists += 1);
             // The listing is from the start of the call, so it lacks the writes that end meanwhile.
@@ -345,10 +348,12 @@ impl Store {
             .any(|it| matches!(dir.parse(&it.path), Some(Entry::Start(_, start)) if name.end <= start))
     }
 
-    fn listing(&self, prefix: &str) -> Vec<Listed> {
+    fn listing(&self, prefix: &str) -> Vec<ListedObject> {
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let below = self.objects.range(prefix.clone()..).take_while(|(path, _)| path.starts_with(&prefix));
-        below.map(|(path, content)| Listed { path: path.clone(), bytes: content.len() as u64 }).collect()
+        below
+            .map(|(path, content)| ListedObject { path: path.clone(), bytes: content.len() as u64 })
+            .collect()
     }
 }
 

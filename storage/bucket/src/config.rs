@@ -1,4 +1,4 @@
-//! The location of a bucket, its credentials, and the clients that they lead to.
+//! The location of a bucket, its credentials, and the construction of its client.
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
@@ -23,7 +23,7 @@ const REQUEST_SETTINGS: [&str; 5] = [
     "aws_virtual_hosted_style_request",
 ];
 
-type Built<T> = Result<T, Box<dyn std::error::Error>>;
+type BuildResult<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// Source of the credentials for a bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
@@ -38,7 +38,7 @@ pub enum Credentials {
     Instance,
 }
 
-/// The way to a bucket.
+/// The location of a bucket, and the credentials for it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct BucketConfig {
     /// A directory, or `s3://BUCKET`, `gs://BUCKET` or `az://CONTAINER` with an optional `/PREFIX`.
@@ -140,7 +140,7 @@ impl BucketConfig {
     ///
     /// Without a key, each client would ask its cloud's metadata service. So a missing key is an error
     /// unless the credentials are [`Credentials::Instance`].
-    pub(crate) fn client(&self) -> Built<(Arc<dyn ObjectStore>, Path)> {
+    pub(crate) fn client(&self) -> BuildResult<(Arc<dyn ObjectStore>, Path)> {
         self.check()?;
         let Some((scheme, name, prefix)) = self.parts() else {
             // Syncs each file and the directories above it before a write returns.
@@ -180,7 +180,7 @@ impl BucketConfig {
     }
 
     /// Returns id and secret of the key, from the fields or from the values of these variables.
-    fn key(&self, variables: &str, values: [Option<String>; 2]) -> Built<[String; 2]> {
+    fn key(&self, variables: &str, values: [Option<String>; 2]) -> BuildResult<[String; 2]> {
         let own = [self.access_key_id.clone(), self.secret_access_key.clone()];
         match if self.credentials == Credentials::Keys { own } else { values } {
             [Some(id), Some(secret)] if is_key(&id) && is_key(&secret) => Ok([id, secret]),
@@ -188,7 +188,7 @@ impl BucketConfig {
         }
     }
 
-    fn amazon(&self, name: &str) -> Built<AmazonS3Builder> {
+    fn amazon(&self, name: &str) -> BuildResult<AmazonS3Builder> {
         use AmazonS3ConfigKey::{AccessKeyId, Region, S3Endpoint, SecretAccessKey};
         let mut builder = AmazonS3Builder::from_env();
         let mut settings = vec![(Region, self.region.clone()), (S3Endpoint, self.endpoint.clone())];
@@ -212,7 +212,7 @@ impl BucketConfig {
         Ok(builder.with_bucket_name(name).with_disable_bulk_delete(true))
     }
 
-    fn azure(&self, name: &str) -> Built<MicrosoftAzureBuilder> {
+    fn azure(&self, name: &str) -> BuildResult<MicrosoftAzureBuilder> {
         use AzureConfigKey::{AccessKey, AccountName};
         let mut builder = MicrosoftAzureBuilder::from_env();
         if self.credentials != Credentials::Instance {
@@ -231,7 +231,7 @@ impl BucketConfig {
         Ok(builder.with_container_name(name))
     }
 
-    fn google(&self, name: &str) -> Built<GoogleCloudStorageBuilder> {
+    fn google(&self, name: &str) -> BuildResult<GoogleCloudStorageBuilder> {
         let mut builder = GoogleCloudStorageBuilder::from_env();
         if let Some(key) = &self.secret_access_key {
             builder = GoogleCloudStorageBuilder::new().with_service_account_key(key);

@@ -2,21 +2,21 @@
 //!
 //! [`Bucket`] is all that a node needs of a store, and [`Store`] implements it for the real ones.
 //! [`PartitionDir`] names the objects, [`encode`] writes one, and its [`Header`] finds and verifies its
-//! blocks. [`Survey`] reconstructs a partition's log from a listing, for use without the cluster's metadata.
+//! blocks. [`BucketLog`] reconstructs a partition's log from a listing, for use without the cluster's metadata.
 
+mod bucket_log;
 mod config;
 mod names;
 mod object;
 mod store;
 mod stored;
-mod survey;
 
+pub use bucket_log::{BucketLog, ObjectSpan, chain};
 pub use config::{BucketConfig, Credentials};
 pub use names::{Entry, ObjectName, PartitionDir, id_path, topic_path};
-pub use object::{Block, Contents, Damage, Header, TopicDescription, encode};
+pub use object::{Block, Header, ObjectContents, ObjectDamage, TopicDescription, encode};
 pub use store::Store;
-pub use stored::{StoredObject, Verdict};
-pub use survey::{Piece, Survey, chain};
+pub use stored::{StoredObject, VerifiedRead};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -39,7 +39,7 @@ pub trait Bucket: Send + Sync + std::fmt::Debug + 'static {
 
     /// Lists the objects at any depth below the directory `prefix`, in any order. `a/1` does not include
     /// `a/10/x`; an empty prefix includes everything.
-    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<Listed>>;
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<ListedObject>>;
 
     /// Deletes an object. Succeeds if it does not exist.
     fn delete<'a>(&'a self, path: &'a str) -> BucketCall<'a, ()>;
@@ -47,7 +47,7 @@ pub trait Bucket: Send + Sync + std::fmt::Debug + 'static {
     /// Returns the names of the directories directly in `prefix`. Some may be empty.
     fn directories<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, BTreeSet<String>> {
         Box::pin(async move {
-            let name = |object: &Listed| {
+            let name = |object: &ListedObject| {
                 let rest = object.path.strip_prefix(prefix)?.trim_start_matches('/');
                 Some(rest.split_once('/')?.0.to_owned())
             };
@@ -58,7 +58,7 @@ pub trait Bucket: Send + Sync + std::fmt::Debug + 'static {
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct ListedObject {
     /// Its whole path, as for [`Bucket::get_range`].
     pub path: String,
     /// Its size.
@@ -81,7 +81,7 @@ pub enum BucketError {
 
 /// Sizes at which a leader ends blocks, objects and runs. Readers accept any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sizes {
+pub struct UploadSizes {
     /// Bytes of batches in an object, unless one batch is larger.
     pub object_bytes: usize,
     /// Bytes of a block, unless one batch is larger.
@@ -90,8 +90,8 @@ pub struct Sizes {
     pub run_objects: u32,
 }
 
-impl Default for Sizes {
+impl Default for UploadSizes {
     fn default() -> Self {
-        Sizes { object_bytes: 16 << 20, block_bytes: 1 << 20, run_objects: 500 }
+        UploadSizes { object_bytes: 16 << 20, block_bytes: 1 << 20, run_objects: 500 }
     }
 }

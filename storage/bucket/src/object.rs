@@ -30,17 +30,17 @@ const BATCHES_BYTES_MAX: u64 = 128 << 20;
 /// The reason why bytes are not a valid object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Damage(String);
+pub struct ObjectDamage(String);
 
-impl Damage {
+impl ObjectDamage {
     /// The error of a read of the object at `path`.
     pub fn at(self, path: &str) -> BucketError {
         BucketError::Damaged(format!("{path} in the bucket is damaged: {self}"))
     }
 }
 
-fn damage(why: impl ToString) -> Damage {
-    Damage(why.to_string())
+fn damage(why: impl ToString) -> ObjectDamage {
+    ObjectDamage(why.to_string())
 }
 
 /// A topic at the time of an upload, for a restore without the cluster's metadata.
@@ -58,7 +58,7 @@ pub struct TopicDescription {
 
 /// The input of [`encode`].
 #[derive(Clone, Debug)]
-pub struct Contents<'a> {
+pub struct ObjectContents<'a> {
     /// First offset of the object. The first batch may begin earlier.
     pub base: Offset,
     /// The offset after its last one.
@@ -100,7 +100,7 @@ impl Block {
     }
 
     /// Checks that `bytes` are this block, and that they are whole batches which cover its offsets.
-    pub fn verify(&self, bytes: &[u8]) -> Result<(), Damage> {
+    pub fn verify(&self, bytes: &[u8]) -> Result<(), ObjectDamage> {
         let fault = |why: &str| Err(damage(format!("the block at offset {} {why}", self.base)));
         if bytes.len() != self.bytes as usize {
             return fault(&format!("has {} bytes instead of {}", bytes.len(), self.bytes));
@@ -157,14 +157,14 @@ impl Header {
     }
 
     /// Returns the size of the header, from the first 16 bytes of an object or more.
-    pub fn size(bytes: &[u8]) -> Result<usize, Damage> {
+    pub fn size(bytes: &[u8]) -> Result<usize, ObjectDamage> {
         let size = number(bytes, AT_SIZE)? as usize;
         let is_valid = bytes.starts_with(MAGIC) && (AT_FIELDS..=HEADER_BYTES_MAX).contains(&size);
         if is_valid { Ok(size) } else { Err(damage("it does not begin with a header")) }
     }
 
     /// Decodes and checks the header at the beginning of `bytes`. Never panics, whatever they are.
-    pub fn decode(bytes: &[u8]) -> Result<Header, Damage> {
+    pub fn decode(bytes: &[u8]) -> Result<Header, ObjectDamage> {
         let bytes = bytes.get(..Header::size(bytes)?).ok_or_else(|| damage("its header is cut off"))?;
         if crc32c(&bytes[AT_VERSION..]) != number(bytes, AT_CRC)? {
             return Err(damage("its header does not match its checksum"));
@@ -209,7 +209,7 @@ impl Header {
     }
 }
 
-fn number(bytes: &[u8], at: usize) -> Result<u32, Damage> {
+fn number(bytes: &[u8], at: usize) -> Result<u32, ObjectDamage> {
     let number = bytes.get(at..).and_then(<[u8]>::first_chunk).copied();
     number.map(u32::from_be_bytes).ok_or_else(|| damage("its header is cut off"))
 }
@@ -218,8 +218,8 @@ fn number(bytes: &[u8], at: usize) -> Result<u32, Damage> {
 ///
 /// # Errors
 /// A batch is damaged, or a reader would refuse the object. It must then not replace the replicas' copies.
-pub fn encode(contents: Contents<'_>, block_bytes: usize) -> Result<Bytes, Damage> {
-    let Contents { base, end, batches, epochs, aborted, topic } = contents;
+pub fn encode(contents: ObjectContents<'_>, block_bytes: usize) -> Result<Bytes, ObjectDamage> {
+    let ObjectContents { base, end, batches, epochs, aborted, topic } = contents;
     let mut blocks = Vec::<Block>::new();
     for batch in batches.iter().flat_map(|bytes| BatchIter::new(bytes)) {
         let (header, batch) = batch.map_err(damage)?;

@@ -1,7 +1,7 @@
 //! The real stores, through the crate `object_store`.
 
 use crate::config::TIMEOUT;
-use crate::{Bucket, BucketCall, BucketConfig, BucketError, Listed};
+use crate::{Bucket, BucketCall, BucketConfig, BucketError, ListedObject};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use object_store::local::LocalFileSystem;
@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// Like [`Bucket::list`], but stops after `limit` objects. Each page has its own deadline.
-    pub async fn list_some(&self, prefix: &str, limit: usize) -> Result<Vec<Listed>, BucketError> {
+    pub async fn list_some(&self, prefix: &str, limit: usize) -> Result<Vec<ListedObject>, BucketError> {
         let whole = &self.path(prefix)?;
         let attempt = |deadline| async move {
             let mut objects = self.client.list(Some(whole)).take(limit);
@@ -89,7 +89,7 @@ impl Store {
                     None => return Some(Ok(listed)),
                 };
                 if let Some(parts) = object.location.prefix_match(&self.root) {
-                    listed.push(Listed { path: parts.collect::<Path>().into(), bytes: object.size });
+                    listed.push(ListedObject { path: parts.collect::<Path>().into(), bytes: object.size });
                 }
             }
         };
@@ -165,7 +165,7 @@ impl Bucket for Store {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<Listed>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<ListedObject>> {
         Box::pin(async move {
             let listed = self.list_some(prefix, LISTED_MAX + 1).await?;
             if listed.len() > LISTED_MAX {

@@ -1,4 +1,4 @@
-//! Reads that tell a damaged object from an outage, and from bytes that changed on their way.
+//! Reads that tell a damaged object from an outage, and from bytes that were corrupted in transit.
 
 use crate::{Block, Bucket, BucketError, Header, ObjectName};
 use bytes::Bytes;
@@ -6,8 +6,9 @@ use bytes::Bytes;
 /// Reads after which an object counts as damaged.
 const READS_OF_DAMAGE: u32 = 3;
 
-/// The outer error is an outage. The inner one says that the object is missing or damaged.
-pub type Verdict<T> = Result<Result<T, BucketError>, BucketError>;
+/// Result of a read that is verified. The outer error is an outage. The inner one says that the object is missing or
+/// damaged.
+pub type VerifiedRead<T> = Result<Result<T, BucketError>, BucketError>;
 
 /// An object from a listing.
 #[derive(Debug)]
@@ -24,12 +25,12 @@ pub struct StoredObject<'a> {
 
 impl StoredObject<'_> {
     /// Reads and verifies the header.
-    pub async fn header(&self) -> Verdict<Header> {
+    pub async fn header(&self) -> VerifiedRead<Header> {
         self.read(1, || Header::read(self.bucket, &self.path, &self.name)).await
     }
 
     /// Reads and verifies a block.
-    pub async fn block(&self, block: &Block) -> Verdict<Bytes> {
+    pub async fn block(&self, block: &Block) -> VerifiedRead<Bytes> {
         let read = || async move {
             let bytes = self.bucket.get_range(&self.path, block.range()).await?;
             block.verify(&bytes).map(|()| bytes).map_err(|damage| damage.at(&self.path))
@@ -41,7 +42,7 @@ impl StoredObject<'_> {
         &self,
         end: u64,
         read: impl Fn() -> F,
-    ) -> Verdict<T> {
+    ) -> VerifiedRead<T> {
         // The error for a range beyond the end looks like an outage, so the listed size decides.
         if end > self.bytes {
             return Ok(Err(BucketError::Damaged(format!("{} in the bucket is cut off", self.path))));

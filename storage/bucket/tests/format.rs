@@ -32,11 +32,11 @@ fn batch(base: i64) -> Bytes {
     builder.build()
 }
 
-fn contents(base: i64, end: i64, batches: &[Bytes]) -> Contents<'_> {
+fn contents(base: i64, end: i64, batches: &[Bytes]) -> ObjectContents<'_> {
     let aborted =
         AbortedTransaction { producer: ProducerId(7), first_offset: Offset(1), marker_offset: Offset(9) };
     let configs = [("k".to_owned(), "v".to_owned())].into();
-    Contents {
+    ObjectContents {
         base: Offset(base),
         end: Offset(end),
         batches,
@@ -51,7 +51,7 @@ fn sample() -> Bytes {
 }
 
 /// Returns the verified batches of an object.
-fn read(object: &[u8]) -> Result<Vec<u8>, Damage> {
+fn read(object: &[u8]) -> Result<Vec<u8>, ObjectDamage> {
     let mut batches = Vec::new();
     for block in Header::decode(object)?.blocks {
         let bytes = object.get(block.position as usize..block.range().end as usize).unwrap_or_default();
@@ -160,8 +160,8 @@ fn later_runs_cut_earlier_ones_and_the_newest_start_counts() {
         DIR.start(LeaderEpoch(9), Offset(17)),
         format!("{}/notes.txt", DIR.path()),
     ];
-    let survey = Survey::of(&DIR, &paths.map(|path| Listed { path, bytes: 1 }));
-    assert_eq!(survey.start, Some((LeaderEpoch(10), Offset(10))));
-    let offsets: Vec<_> = survey.pieces.iter().map(|piece| piece.name.base.get()..piece.end.get()).collect();
+    let bucket_log = BucketLog::of(&DIR, &paths.map(|path| ListedObject { path, bytes: 1 }));
+    assert_eq!(bucket_log.start, Some((LeaderEpoch(10), Offset(10))));
+    let offsets: Vec<_> = bucket_log.spans.iter().map(|span| span.name.base.get()..span.end.get()).collect();
     assert_eq!(offsets, [10..15, 15..28, 35..40]);
 }

@@ -3,7 +3,7 @@
 //! Buckets are log-linear: there are 16 in each power of two of microseconds, so a quantile is at most 6.25 %
 //! too large.
 
-use crate::{LATENCY, Reading};
+use crate::{HistogramReading, LATENCY};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,11 +27,11 @@ impl Default for Latency {
 
 /// Counts by bucket at one point in time.
 #[derive(Clone, Debug)]
-pub struct Counts(Box<[u64]>);
+pub struct LatencyCounts(Box<[u64]>);
 
-impl Default for Counts {
+impl Default for LatencyCounts {
     fn default() -> Self {
-        Counts(vec![0; BUCKETS].into())
+        LatencyCounts(vec![0; BUCKETS].into())
     }
 }
 
@@ -65,7 +65,7 @@ impl Latency {
 
     /// Converts to the buckets of the metrics page. A duration counts below a limit only if its whole bucket
     /// does.
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> HistogramReading {
         let counts = self.counts();
         let mut counted = counts.0.iter().enumerate().peekable();
         let below = |bound: u64, counted: &mut std::iter::Peekable<_>| {
@@ -82,25 +82,25 @@ impl Latency {
             .collect();
         buckets.push((f64::INFINITY, counted.map(|(_, count)| count).sum()));
         let sum = self.1.load(Ordering::Relaxed) as f64 / LATENCY.scale;
-        Reading { count: counts.0.iter().sum(), buckets, sum }
+        HistogramReading { count: counts.0.iter().sum(), buckets, sum }
     }
 
     /// The counts since the start.
-    pub fn counts(&self) -> Counts {
-        Counts(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
+    pub fn counts(&self) -> LatencyCounts {
+        LatencyCounts(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 }
 
-impl Counts {
+impl LatencyCounts {
     /// The buckets that are not empty, by their longest duration in microseconds.
     pub fn by_micros(&self) -> BTreeMap<u64, u64> {
         let used = self.0.iter().enumerate().filter(|(_, count)| **count > 0);
         used.map(|(at, count)| (upper(at) - u64::from(at >= SLICES), *count)).collect()
     }
 
-    /// The reverse of [`Counts::by_micros`]. The durations may come from other buckets.
-    pub fn from_micros(durations: &BTreeMap<u64, u64>) -> Counts {
-        let mut counts = Counts::default();
+    /// The reverse of [`LatencyCounts::by_micros`]. The durations may come from other buckets.
+    pub fn from_micros(durations: &BTreeMap<u64, u64>) -> LatencyCounts {
+        let mut counts = LatencyCounts::default();
         for (micros, count) in durations {
             let own = &mut counts.0[bucket(*micros)];
             *own = own.saturating_add(*count);
@@ -109,13 +109,13 @@ impl Counts {
     }
 
     /// The counts of both.
-    pub fn plus(&self, other: &Counts) -> Counts {
-        Counts(self.0.iter().zip(&other.0).map(|(own, other)| own.saturating_add(*other)).collect())
+    pub fn plus(&self, other: &LatencyCounts) -> LatencyCounts {
+        LatencyCounts(self.0.iter().zip(&other.0).map(|(own, other)| own.saturating_add(*other)).collect())
     }
 
     /// The counts since `before`.
-    pub fn since(&self, before: &Counts) -> Counts {
-        Counts(self.0.iter().zip(&before.0).map(|(now, then)| now.saturating_sub(*then)).collect())
+    pub fn since(&self, before: &LatencyCounts) -> LatencyCounts {
+        LatencyCounts(self.0.iter().zip(&before.0).map(|(now, then)| now.saturating_sub(*then)).collect())
     }
 
     /// The 50th, 95th and 99th percentile in milliseconds, rounded up to the limit of the bucket; `None`
@@ -173,8 +173,8 @@ mod tests {
         #[test]
         fn a_duration_lies_within_the_limits_of_its_bucket(micros in 0_u64..(1 << 26)) {
             let found = bucket(micros);
-            let sent = Counts::from_micros(&[(micros, 2)].into()).by_micros();
-            prop_assert_eq!(Counts::from_micros(&sent).0[found], 2);
+            let sent = LatencyCounts::from_micros(&[(micros, 2)].into()).by_micros();
+            prop_assert_eq!(LatencyCounts::from_micros(&sent).0[found], 2);
             prop_assert!(upper(found) >= micros);
             prop_assert!(upper(found) as f64 <= micros as f64 * 1.0625 + 1.0);
             prop_assert!(found == 0 || bucket(micros + 1) >= found);

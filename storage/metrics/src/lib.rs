@@ -21,7 +21,7 @@ mod meter;
 mod metric;
 mod page;
 
-pub use latency::{Counts, Latency};
-pub use meter::{Bounds, Counter, Histogram, LATENCY, Reading, SIZE};
+pub use latency::{Latency, LatencyCounts};
+pub use meter::{Bounds, Counter, Histogram, HistogramReading, LATENCY, SIZE};
 pub use metric::{Kind, Metric, markdown};
 pub use page::{Family, Format, Labels, Page, Source, Value};

@@ -90,10 +90,10 @@ impl Histogram {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> HistogramReading {
         let counts: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         let upper = self.bounds.upper.iter().map(|upper| *upper as f64 / self.bounds.scale);
-        Reading {
+        HistogramReading {
             count: counts.iter().sum(),
             buckets: upper.chain([f64::INFINITY]).zip(counts).collect(),
             sum: self.sum.load(Ordering::Relaxed) as f64 / self.bounds.scale,
@@ -103,7 +103,7 @@ impl Histogram {
 
 /// Content of a histogram at one moment, in the unit of the metric.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reading {
+pub struct HistogramReading {
     /// Upper bound of each bucket (inclusive, the last one infinite), and the number of values in it.
     pub buckets: Vec<(f64, u64)>,
     pub sum: f64,

@@ -4,7 +4,7 @@
 //! the older text format (0.0.4, which scrapers get by default) would take that for a family without a type.
 //! For them the header lines are rewritten; the series are the same.
 
-use crate::meter::Reading;
+use crate::meter::HistogramReading;
 use crate::metric::{Kind, Metric};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -61,7 +61,7 @@ pub enum Value {
     Integer(u64),
     Signed(i64),
     Number(f64),
-    Histogram(Reading),
+    Histogram(HistogramReading),
 }
 
 macro_rules! value_from {
@@ -73,7 +73,7 @@ macro_rules! value_from {
         })*
     };
 }
-value_from!(u64 => Integer, u32 => Integer, bool => Integer, i64 => Signed, i32 => Signed, f64 => Number, Reading => Histogram);
+value_from!(u64 => Integer, u32 => Integer, bool => Integer, i64 => Signed, i32 => Signed, f64 => Number, HistogramReading => Histogram);
 
 impl From<usize> for Value {
     fn from(value: usize) -> Self {
@@ -92,9 +92,9 @@ impl Labels {
 }
 
 /// Labels with their names, for the encoder.
-struct Named<'a>(&'static [&'static str], &'a Labels);
+struct NamedLabels<'a>(&'static [&'static str], &'a Labels);
 
-impl EncodeLabelSet for Named<'_> {
+impl EncodeLabelSet for NamedLabels<'_> {
     fn encode(&self, encoder: &mut LabelSetEncoder) -> fmt::Result {
         for (name, value) in self.0.iter().zip(&*self.1.0) {
             let mut label = encoder.encode_label();
@@ -199,7 +199,7 @@ impl Collector for Page {
                 if metric.labels.is_empty() {
                     write_value(&mut family, metric.kind, value)?;
                 } else {
-                    let named = Named(metric.labels, labels);
+                    let named = NamedLabels(metric.labels, labels);
                     write_value(&mut family.encode_family(&named)?, metric.kind, value)?;
                 }
             }
@@ -215,7 +215,7 @@ fn write_value(encoder: &mut MetricEncoder, kind: Kind, value: &Value) -> fmt::R
         (Kind::Gauge, Value::Integer(value)) => encoder.encode_gauge(value),
         (Kind::Gauge, Value::Signed(value)) => encoder.encode_gauge(value),
         (Kind::Gauge, Value::Number(value)) => encoder.encode_gauge(value),
-        (Kind::Histogram, Value::Histogram(Reading { buckets, sum, count })) => {
+        (Kind::Histogram, Value::Histogram(HistogramReading { buckets, sum, count })) => {
             encoder.encode_histogram::<NoLabelSet>(*sum, *count, buckets, None)
         }
         (kind, value) => unreachable!("a {} cannot be {value:?}", kind.name()),

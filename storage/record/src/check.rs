@@ -12,7 +12,7 @@ use crate::input::{InMemory, RecordInput, Stream};
 use crate::schema_ids::{PartSchema, SchemaIdCheck, guid_of_header, id_of_payload};
 use crate::{
     BatchError, BatchHeader, Compression, DecodeLimits, HEADER_BYTES, NO_TIMESTAMP, RecordPart,
-    SchemaIdJudge, TimestampType, decode_verified_batch,
+    SchemaIdPolicy, TimestampType, decode_verified_batch,
 };
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -33,9 +33,9 @@ pub struct RecordRules {
     pub keys_required: bool,
 }
 
-/// Facts about the records of a batch that passed the check.
+/// A summary of the records of a batch that passed the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordFacts {
+pub struct RecordSummary {
     /// Largest timestamp of the records, ms since the Unix epoch; [`NO_TIMESTAMP`] if no record has one.
     pub max_timestamp: i64,
     pub sizes: RecordSizes,
@@ -104,7 +104,7 @@ thread_local! {
 /// Reads through the records of `batch`, one whole batch that [`crate::validate_batch`] accepted from a
 /// producer, and checks that there are exactly as many as the header says, with consecutive offsets and
 /// lengths that fit.
-pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, RecordsError> {
+pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordSummary, RecordsError> {
     check_batch::<false>(batch, rules, |_, _, _| {})
 }
 
@@ -113,7 +113,7 @@ pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, R
 pub fn check_stored_records(
     batch: &Bytes,
     max_decompressed_bytes: usize,
-) -> Result<RecordFacts, RecordsError> {
+) -> Result<RecordSummary, RecordsError> {
     let header = BatchHeader::parse(batch).map_err(RecordsError::Unreadable)?;
     if header.count() > header.last_offset_delta() {
         return check_records(batch, RecordRules { max_decompressed_bytes, keys_required: false });
@@ -122,21 +122,21 @@ pub fn check_stored_records(
         .and_then(|decoded| {
             decoded.iter().try_fold(NO_TIMESTAMP, |max, record| Ok(max.max(record?.timestamp_ms)))
         })
-        .map(|max_timestamp| RecordFacts { max_timestamp, sizes: RecordSizes::default() })
+        .map(|max_timestamp| RecordSummary { max_timestamp, sizes: RecordSizes::default() })
         .map_err(RecordsError::Unreadable)
 }
 
-/// Like [`check_records`], and in the same pass lets `judge` decide about the schema ids. Also returns the records
+/// Like [`check_records`], and in the same pass lets `policy` validate the schema ids. Also returns the records
 /// with a missing or refused id: in order, at most [`INVALID_RECORDS_MAX`]. They are no error here, because the
 /// batch may be a retry of one that was accepted.
 pub fn check_records_and_schema_ids(
     batch: &Bytes,
     rules: RecordRules,
-    judge: &mut dyn SchemaIdJudge,
-) -> Result<(RecordFacts, Vec<InvalidRecord>), RecordsError> {
-    let mut ids = SchemaIdCheck::new(judge);
-    let facts = check_batch::<true>(batch, rules, |index, _, schemas| ids.record(index, schemas))?;
-    Ok((facts, ids.refused))
+    policy: &mut dyn SchemaIdPolicy,
+) -> Result<(RecordSummary, Vec<InvalidRecord>), RecordsError> {
+    let mut ids = SchemaIdCheck::new(policy);
+    let summary = check_batch::<true>(batch, rules, |index, _, schemas| ids.record(index, schemas))?;
+    Ok((summary, ids.refused))
 }
 
 /// `see` gets each record's index and timestamp delta, and with `IDS` its schema ids. That is a constant, so that other
@@ -145,7 +145,7 @@ pub(crate) fn check_batch<const IDS: bool>(
     batch: &Bytes,
     rules: RecordRules,
     see: impl FnMut(usize, i64, &[PartSchema; 2]),
-) -> Result<RecordFacts, RecordsError> {
+) -> Result<RecordSummary, RecordsError> {
     let header = BatchHeader::parse(batch).map_err(RecordsError::Unreadable)?;
     let size = header.size_in_bytes();
     if batch.len() < size {
@@ -182,7 +182,7 @@ fn check<const IDS: bool>(
     header: &BatchHeader,
     rules: RecordRules,
     mut see: impl FnMut(usize, i64, &[PartSchema; 2]),
-) -> Result<RecordFacts, RecordsError> {
+) -> Result<RecordSummary, RecordsError> {
     let mut invalid = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
     let mut malformed = None;
@@ -226,7 +226,7 @@ fn check<const IDS: bool>(
     if header.timestamp_type() == TimestampType::LogAppendTime {
         max_timestamp = header.max_timestamp();
     }
-    Ok(RecordFacts { max_timestamp, sizes })
+    Ok(RecordSummary { max_timestamp, sizes })
 }
 
 struct CheckedRecord {
@@ -324,7 +324,7 @@ mod tests {
         with_field(&batch, at::LAST_OFFSET_DELTA, &(count - 1).to_be_bytes())
     }
 
-    fn first_invalid(result: Result<RecordFacts, RecordsError>) -> usize {
+    fn first_invalid(result: Result<RecordSummary, RecordsError>) -> usize {
         match result {
             Err(RecordsError::Invalid(records)) => records[0].index,
             other => panic!("{other:?}"),
@@ -335,7 +335,7 @@ mod tests {
     fn a_record_count_that_does_not_match_the_records_is_refused_for_every_codec() {
         for codec in Compression::ALL {
             let honest = batch(codec, 5, 20);
-            assert_eq!(check_records(&honest, RULES).map(|facts| facts.max_timestamp), Ok(40), "{codec}");
+            assert_eq!(check_records(&honest, RULES).map(|summary| summary.max_timestamp), Ok(40), "{codec}");
             for (count, culprit) in [(4, 4), (6, 5), (i32::MAX, 5)] {
                 let lying = with_count(&honest, count);
                 validate_batch(&lying, BatchLimits::producer(1 << 20))
@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn the_largest_timestamp_is_that_of_the_records_whatever_the_header_says() {
         let forged = with_field(&batch(Compression::Zstd, 3, 5), at::MAX_TIMESTAMP, &i64::MAX.to_be_bytes());
-        assert_eq!(check_records(&forged, RULES).map(|facts| facts.max_timestamp), Ok(20));
+        assert_eq!(check_records(&forged, RULES).map(|summary| summary.max_timestamp), Ok(20));
     }
 
     #[test]
@@ -403,12 +403,12 @@ mod tests {
             let body = at::ATTRIBUTES..honest.len();
             let changed = with_field(&honest, body.start + place.index(body.len()), &[value]);
             if validate_batch(&changed, BatchLimits::producer(1 << 20)).is_ok()
-                && let Ok(facts) = check_records(&changed, RULES)
+                && let Ok(summary) = check_records(&changed, RULES)
             {
                 let decoded = decode_batch(changed, DecodeLimits { max_decompressed_bytes: 64 << 20 }).unwrap();
                 let read = decoded.records().unwrap();
                 prop_assert_eq!(read.len() as i32, decoded.header().last_offset_delta() + 1);
-                prop_assert_eq!(read.iter().map(|record| record.timestamp_ms).max().unwrap().max(NO_TIMESTAMP), facts.max_timestamp);
+                prop_assert_eq!(read.iter().map(|record| record.timestamp_ms).max().unwrap().max(NO_TIMESTAMP), summary.max_timestamp);
             }
         }
     }

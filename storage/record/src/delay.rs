@@ -148,11 +148,11 @@ impl DelayCheck {
         }
     }
 
-    /// Returns the records that cannot be appended at `now_ms`, in order. Of those that are only too far from
+    /// Returns the records that cannot be appended at `wall_ms`, in order. Of those that are only too far from
     /// the present, it names the latest.
-    pub fn refused(mut self, now_ms: i64) -> Vec<InvalidRecord> {
+    pub fn refused(mut self, wall_ms: i64) -> Vec<InvalidRecord> {
         if let Some((time_ms, index)) = self.latest.filter(|_| self.refused.is_empty()) {
-            self.check_limit(index, time_ms, "the broker's time", now_ms);
+            self.check_limit(index, time_ms, "the broker's time", wall_ms);
         }
         self.refused
     }

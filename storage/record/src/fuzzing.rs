@@ -6,7 +6,7 @@ use crate::records::correct_header;
 use crate::{
     BatchBuilder, BatchIter, BatchLimits, COPIED_RECORDS_BYTES_MAX, DecodeLimits, DecodedBatch,
     FetchedBatches, HEADER_BYTES, LENGTH_PREFIX_BYTES, Offset, ProducerId, RecordPart, RecordRules, SchemaId,
-    SchemaIdJudge, SharedBatchIter, check_records, check_records_and_schema_ids, committed_in_log, crc32c,
+    SchemaIdPolicy, SharedBatchIter, check_records, check_records_and_schema_ids, committed_in_log, crc32c,
     decode_batch, decode_verified_batch, validate_batch,
 };
 use bytes::Bytes;
@@ -15,12 +15,12 @@ const LIMITS: DecodeLimits = DecodeLimits { max_decompressed_bytes: 1 << 20 };
 
 struct AnySchema;
 
-impl SchemaIdJudge for AnySchema {
+impl SchemaIdPolicy for AnySchema {
     fn checks(&self, _: RecordPart) -> bool {
         true
     }
 
-    fn judge(&mut self, _: RecordPart, _: SchemaId) -> Result<(), String> {
+    fn validate(&mut self, _: RecordPart, _: SchemaId) -> Result<(), String> {
         Ok(())
     }
 }
@@ -55,16 +55,16 @@ pub fn batch_decoder(data: &[u8]) {
         let read = decoded.clone().and_then(|batch| batch.records());
         assert_eq!(checked.is_ok(), read.is_ok(), "the leader's check says {checked:?}, a consumer {read:?}");
         let with_ids = check_records_and_schema_ids(&corrected, rules, &mut AnySchema);
-        assert_eq!(with_ids.map(|(facts, _)| facts), checked, "reading schema ids changes nothing else");
+        assert_eq!(with_ids.map(|(summary, _)| summary), checked, "reading schema ids changes nothing else");
     }
     if let Ok(batch) = decoded {
         check(&batch, valid);
     }
 }
 
-/// Converts arbitrary bytes as a fetch answer, as they are and with corrected checksums. The first byte chooses the
+/// Converts arbitrary bytes as a fetch response, as they are and with corrected checksums. The first byte chooses the
 /// wanted offset and whether batches are skipped. Panics if the result is not a contiguous run of readable batches.
-pub fn fetch_answer(data: &[u8]) {
+pub fn fetch_response(data: &[u8]) {
     let Some((&choice, data)) = data.split_first() else { return };
     let from = Offset(i64::from(choice & 15));
     let skips: Vec<Offset> = (0..i64::from(choice >> 4)).map(Offset).collect();

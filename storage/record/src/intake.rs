@@ -58,9 +58,9 @@ impl IntakeRules {
         Some(out.freeze())
     }
 
-    /// Returns the records of one whole batch whose timestamps are too far from `now_ms`: in order, at most
+    /// Returns the records of one whole batch whose timestamps are too far from `wall_ms`: in order, at most
     /// [`INVALID_RECORDS_MAX`]. As in Kafka, a record without a timestamp passes.
-    pub fn mistimed(&self, batch: &Bytes, now_ms: i64) -> Result<Vec<InvalidRecord>, RecordsError> {
+    pub fn mistimed(&self, batch: &Bytes, wall_ms: i64) -> Result<Vec<InvalidRecord>, RecordsError> {
         let mut refused = Vec::new();
         if self.before_max_ms.is_none() && self.after_max_ms.is_none() {
             return Ok(refused);
@@ -73,11 +73,11 @@ impl IntakeRules {
                 TimestampType::CreateTime => header.base_timestamp().wrapping_add(delta),
                 TimestampType::LogAppendTime => header.max_timestamp(),
             };
-            let (side, limit) = match timestamp_ms < now_ms {
+            let (side, limit) = match timestamp_ms < wall_ms {
                 true => ("before", self.before_max_ms),
                 false => ("after", self.after_max_ms),
             };
-            let distance_ms = timestamp_ms.abs_diff(now_ms);
+            let distance_ms = timestamp_ms.abs_diff(wall_ms);
             if let Some(max_ms) = limit.filter(|max_ms| distance_ms > max_ms.unsigned_abs())
                 && timestamp_ms != NO_TIMESTAMP
                 && refused.len() < INVALID_RECORDS_MAX

@@ -41,7 +41,7 @@ pub use part::decode_part;
 pub use partitioner::*;
 pub use records::*;
 pub use scan::{RecordScan, ScannedRecord};
-pub use schema_ids::{RecordPart, SchemaId, SchemaIdJudge};
+pub use schema_ids::{RecordPart, SchemaId, SchemaIdPolicy};
 pub use settings::*;
 pub use tier::{Extent, RunName, TierId};
 pub use timestamps::visit_timestamps;

@@ -62,7 +62,7 @@ impl fmt::Display for TransactionNumber {
 pub enum Isolation {
     /// All records below the high watermark, including those of open and aborted transactions.
     Uncommitted,
-    /// The records below the stable end, without those of aborted transactions.
+    /// The records below the last stable offset, without those of aborted transactions.
     Committed,
 }
 

@@ -92,16 +92,16 @@ impl DecodedBatch {
     /// Keeps `guard` until this batch and all keys, values and headers from it are dropped.
     #[must_use]
     pub fn guarded_by(self, guard: impl Send + 'static) -> DecodedBatch {
-        struct Guarded<G> {
+        struct GuardedRecords<G> {
             records: Bytes,
             _guard: G,
         }
-        impl<G> AsRef<[u8]> for Guarded<G> {
+        impl<G> AsRef<[u8]> for GuardedRecords<G> {
             fn as_ref(&self) -> &[u8] {
                 &self.records
             }
         }
-        let records = Bytes::from_owner(Guarded { records: self.records, _guard: guard });
+        let records = Bytes::from_owner(GuardedRecords { records: self.records, _guard: guard });
         DecodedBatch { header: self.header, records }
     }
 }

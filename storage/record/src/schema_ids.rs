@@ -56,7 +56,7 @@ impl fmt::Display for SchemaId {
 }
 
 /// Decides which schemas a topic accepts.
-pub trait SchemaIdJudge {
+pub trait SchemaIdPolicy {
     /// Whether this part of each record must name a schema, unless it is null.
     fn checks(&self, part: RecordPart) -> bool;
 
@@ -64,7 +64,7 @@ pub trait SchemaIdJudge {
     ///
     /// # Errors
     /// The reason for a refusal, which continues "record 3 …".
-    fn judge(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String>;
+    fn validate(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String>;
 }
 
 /// A record's reference to the schema of one part.
@@ -88,9 +88,9 @@ pub(crate) fn guid_of_header(value: &[u8]) -> Option<Uuid> {
     value.strip_prefix(&[1])?.first_chunk().map(|guid| Uuid::from_bytes(*guid))
 }
 
-/// Collects the records of one batch that a judge refuses.
+/// Collects the records of one batch that a policy refuses.
 pub(crate) struct SchemaIdCheck<'a> {
-    judge: &'a mut dyn SchemaIdJudge,
+    policy: &'a mut dyn SchemaIdPolicy,
     /// By [`RecordPart`].
     checks: [bool; 2],
     /// The id that was last accepted, by [`RecordPart`]. Most batches have only one.
@@ -99,9 +99,9 @@ pub(crate) struct SchemaIdCheck<'a> {
 }
 
 impl<'a> SchemaIdCheck<'a> {
-    pub fn new(judge: &'a mut dyn SchemaIdJudge) -> Self {
-        let checks = [RecordPart::Key, RecordPart::Value].map(|part| judge.checks(part));
-        SchemaIdCheck { judge, checks, accepted: [None; 2], refused: Vec::new() }
+    pub fn new(policy: &'a mut dyn SchemaIdPolicy) -> Self {
+        let checks = [RecordPart::Key, RecordPart::Value].map(|part| policy.checks(part));
+        SchemaIdCheck { policy, checks, accepted: [None; 2], refused: Vec::new() }
     }
 
     /// Checks the record at `index`. A record is named once, even if both parts are wrong.
@@ -130,7 +130,7 @@ impl<'a> SchemaIdCheck<'a> {
         }
         let name = part.as_str();
         let verdict = match id {
-            Some(id) => self.judge.judge(part, id),
+            Some(id) => self.policy.validate(part, id),
             None if has_header => Err(format!("has a header {} without a schema guid", part.schema_header())),
             None => Err(format!(
                 "has a {name} without a schema id, which a topic with confluent.{name}.schema.validation=true needs"
@@ -159,17 +159,17 @@ mod tests {
     const GUID: Uuid = Uuid::from_u128(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
 
     /// Accepts id 7 and [`GUID`] for values, and id 8 for keys.
-    struct Judge {
+    struct TestPolicy {
         keys: bool,
         asked: usize,
     }
 
-    impl SchemaIdJudge for Judge {
+    impl SchemaIdPolicy for TestPolicy {
         fn checks(&self, part: RecordPart) -> bool {
             self.keys || part == RecordPart::Value
         }
 
-        fn judge(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String> {
+        fn validate(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String> {
             self.asked += 1;
             match (part, id) {
                 (RecordPart::Key, SchemaId::Id(8))
@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn refused(batch: &Bytes, keys: bool) -> Vec<InvalidRecord> {
-        check_records_and_schema_ids(batch, RULES, &mut Judge { keys, asked: 0 }).unwrap().1
+        check_records_and_schema_ids(batch, RULES, &mut TestPolicy { keys, asked: 0 }).unwrap().1
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_are_judged_apart_and_a_record_is_named_once() {
+    fn keys_and_values_are_validated_separately_and_a_record_is_named_once() {
         let seven = &b"\0\0\0\0\x07"[..];
         let eight = &b"\0\0\0\0\x08"[..];
         let mut builder = BatchBuilder::new(Compression::None);
@@ -240,15 +240,15 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_is_asked_once_for_a_run_of_one_id_and_not_after_the_last_record_that_can_be_named() {
+    fn the_policy_is_asked_once_for_a_run_of_one_id_and_not_after_the_last_record_that_can_be_named() {
         for (id, asked, named) in [(7, 1, 0), (9, INVALID_RECORDS_MAX, INVALID_RECORDS_MAX)] {
             let mut builder = BatchBuilder::new(Compression::None);
             for _ in 0..2 * INVALID_RECORDS_MAX {
                 builder.append(1, None, Some(&[0, 0, 0, 0, id]), &[]);
             }
-            let mut judge = Judge { keys: false, asked: 0 };
-            let (_, refused) = check_records_and_schema_ids(&builder.build(), RULES, &mut judge).unwrap();
-            assert_eq!((judge.asked, refused.len()), (asked, named));
+            let mut policy = TestPolicy { keys: false, asked: 0 };
+            let (_, refused) = check_records_and_schema_ids(&builder.build(), RULES, &mut policy).unwrap();
+            assert_eq!((policy.asked, refused.len()), (asked, named));
         }
     }
 }

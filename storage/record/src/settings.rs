@@ -13,7 +13,7 @@ pub enum Acks {
     All,
     /// The leader alone.
     Leader,
-    /// None: the leader answers as soon as it has appended the batch.
+    /// None: the leader responds as soon as it has appended the batch.
     None,
 }
 

@@ -8,8 +8,8 @@ fn the_batch_decoder_handles_every_seed_of_the_corpus() {
 }
 
 #[test]
-fn the_conversion_of_fetch_answers_handles_every_seed_of_the_corpus() {
-    replay("fetch_answer", strandline_record::fuzzing::fetch_answer);
+fn the_conversion_of_fetch_responses_handles_every_seed_of_the_corpus() {
+    replay("fetch_response", strandline_record::fuzzing::fetch_response);
 }
 
 #[allow(clippy::disallowed_methods)] // a test's own input, no data of a node

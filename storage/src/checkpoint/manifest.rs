@@ -13,9 +13,9 @@
 //! releases ignore it, and find the damage again.
 
 use crate::damage::Damage;
-use crate::disk::{Disk, PatientReads, may_pass};
+use crate::disk::{Disk, RetryingReads, is_transient};
+use crate::file_numbers;
 use crate::log::LogRecord;
-use crate::numbers;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,7 +150,7 @@ fn take_part<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<Option<T>, String>
 }
 
 fn checked_file_number(number: u64) -> Result<u64, &'static str> {
-    numbers::read_next(number).ok_or("one of its file numbers is impossible")
+    file_numbers::read_next(number).ok_or("one of its file numbers is impossible")
 }
 
 /// Returns the version in the magic of a checkpoint that a newer release has written. A damaged file is not
@@ -173,7 +173,7 @@ pub struct CheckpointFiles {
     pub newer: Option<(&'static str, u32)>,
 }
 
-pub fn read(disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<CheckpointFiles> {
+pub fn read(disk: &dyn Disk, reads: &RetryingReads, root: &Path) -> io::Result<CheckpointFiles> {
     let mut found = CheckpointFiles::default();
     for name in FILES {
         let decoded = match reads.repeat(|| disk.read_file(&root.join(name), BYTES_MAX)) {
@@ -185,7 +185,7 @@ pub fn read(disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<Ch
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             // The other one may be readable.
-            Err(error) if error.kind() == io::ErrorKind::InvalidData || may_pass(&error) => {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_transient(&error) => {
                 Err(error.to_string())
             }
             Err(error) => return Err(error),

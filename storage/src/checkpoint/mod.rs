@@ -25,11 +25,11 @@ pub use worker::CheckpointWorker;
 
 use crate::ballast;
 use crate::journal::{self, Seq};
-use crate::log::{Health, LogRecord, PartitionLog};
+use crate::log::{LogRecord, LogStatus, PartitionLog};
 use crate::page_cache::KeptPages;
 use crate::reclaim;
 use crate::segment::{due_name, index_name, keys_name, log_dir, log_dir_name, segment_name};
-use crate::shared::{Garbage, Shared};
+use crate::shared::{Garbage, StoreState};
 use crate::small_files::{Fingerprint, check_identity_of_logs};
 use std::io;
 use std::path::Path;
@@ -38,8 +38,6 @@ use std::sync::atomic::Ordering;
 use strandline_record::{Offset, TopicPartition};
 use sync::{UnsyncedFiles, files_max_with_pauses};
 
-/// Target of the log events of this module and its children, by which operators filter them.
-const LOG_TARGET: &str = module_path!();
 /// Growth of the active segment after which a checkpoint writes its index again. Limits how much is scanned
 /// when the log is used after an unclean stop.
 const INDEX_EVERY: u64 = 32 << 20;
@@ -62,7 +60,7 @@ pub enum Outcome {
 
 /// State carried from one checkpoint to the next.
 #[derive(Debug)]
-pub struct Progress {
+pub struct CheckpointState {
     /// Sequence of the last checkpoint.
     sequence: u64,
     /// No checkpoint has synced since the store was opened, so earlier processes may have left unsynced files.
@@ -72,15 +70,15 @@ pub struct Progress {
     pub(crate) written: Option<Fingerprint>,
 }
 
-impl Progress {
+impl CheckpointState {
     /// For a store that was just opened from the checkpoint with this `sequence`.
-    pub fn new(sequence: u64) -> Progress {
-        Progress { sequence, is_first: true, kept_pages: KeptPages::default(), written: None }
+    pub fn new(sequence: u64) -> CheckpointState {
+        CheckpointState { sequence, is_first: true, kept_pages: KeptPages::default(), written: None }
     }
 }
 
 /// Takes a checkpoint without pauses. An error is fatal.
-pub fn run(shared: &Arc<Shared>, kind: Kind) -> io::Result<Outcome> {
+pub fn run(shared: &Arc<StoreState>, kind: Kind) -> io::Result<Outcome> {
     shared.checkpoint_callers.fetch_add(1, Ordering::Relaxed);
     let outcome = run_routine(shared, kind);
     shared.checkpoint_callers.fetch_sub(1, Ordering::Relaxed);
@@ -88,7 +86,7 @@ pub fn run(shared: &Arc<Shared>, kind: Kind) -> io::Result<Outcome> {
 }
 
 /// Like [`run`], but with [`Pauses`] as long as no caller waits for a checkpoint.
-fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<Outcome> {
+fn run_routine(shared: &Arc<StoreState>, kind: Kind) -> io::Result<Outcome> {
     assert!(kind == Kind::Running || shared.is_stopped(), "no append follows the closing checkpoint");
     let mut progress = shared.checkpointing.lock();
     if shared.is_failed() {
@@ -105,7 +103,7 @@ fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<Outcome> {
     outcome
 }
 
-fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::Result<Outcome> {
+fn run_locked(shared: &Arc<StoreState>, kind: Kind, progress: &mut CheckpointState) -> io::Result<Outcome> {
     if shared.syncs_at_once {
         presync::run(shared, files_max_with_pauses(shared))?;
     }
@@ -116,11 +114,11 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     let position = shared.journal.begin_checkpoint();
     let garbage = shared.take_garbage();
     let Some(open_logs) = shared.logs_to_list() else { return Ok(Outcome::Done) };
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = StoreSnapshot::default();
     for log in open_logs {
         snapshot.add(shared, kind, log);
     }
-    let Snapshot { logs, mut records, deleted, mut unsynced } = snapshot;
+    let StoreSnapshot { logs, mut records, deleted, mut unsynced } = snapshot;
 
     // Step 2.
     journal::release_held(shared)?;
@@ -155,7 +153,7 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     let is_durable = progress.sequence == manifest.sequence && progress.written.is_some();
     assert!(is_durable, "no file is reused or removed before both copies of the checkpoint are durable");
     shared.journal_files.recycle_before(manifest.generation);
-    for LogSnapshot { log, end, journaled, truncations, .. } in logs {
+    for CheckpointedLog { log, end, journaled, truncations, .. } in logs {
         log.checkpointed(end, journaled, truncations);
     }
     shared.listeners_notified();
@@ -169,8 +167,8 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
 
 /// States of the logs, collected one after the other while all other logs continue.
 #[derive(Default)]
-struct Snapshot {
-    logs: Vec<LogSnapshot>,
+struct StoreSnapshot {
+    logs: Vec<CheckpointedLog>,
     /// In the same order as `logs`.
     records: Vec<LogRecord>,
     /// Logs deleted since the list of logs was made. The next checkpoint removes their files.
@@ -179,7 +177,7 @@ struct Snapshot {
 }
 
 /// State of one log at the time of its record.
-struct LogSnapshot {
+struct CheckpointedLog {
     log: Arc<PartitionLog>,
     applied_seq: Seq,
     end: Offset,
@@ -187,25 +185,25 @@ struct LogSnapshot {
     truncations: u64,
 }
 
-impl Snapshot {
-    fn add(&mut self, shared: &Shared, kind: Kind, log: Arc<PartitionLog>) {
+impl StoreSnapshot {
+    fn add(&mut self, shared: &StoreState, kind: Kind, log: Arc<PartitionLog>) {
         let tp = log.topic_partition();
-        let mut inner = log.lock();
-        if inner.health == Health::Deleted {
+        let mut state = log.lock();
+        if state.status == LogStatus::Deleted {
             self.deleted.push(tp);
             return;
         }
-        let grown = inner.active().map_or(0, |active| active.bytes.saturating_sub(inner.indexed));
+        let grown = state.active().map_or(0, |active| active.bytes.saturating_sub(state.indexed));
         if kind == Kind::Closing || grown >= INDEX_EVERY {
-            inner.save_index(shared, tp);
+            state.save_index(shared, tp);
         }
-        self.unsynced.take(shared, &mut inner, tp);
-        let record = inner.record(tp);
-        let applied_seq = inner.applied_seq.clone();
-        let truncations = inner.truncations;
-        drop(inner);
+        self.unsynced.take(shared, &mut state, tp);
+        let record = state.record(tp);
+        let applied_seq = state.applied_seq.clone();
+        let truncations = state.truncations;
+        drop(state);
         assert!(record.is_sound(), "a log keeps its invariants: {record:?}");
-        self.logs.push(LogSnapshot {
+        self.logs.push(CheckpointedLog {
             log,
             applied_seq,
             end: record.end,
@@ -218,7 +216,7 @@ impl Snapshot {
 
 /// Returns the deleted logs, except for the logs whose directories move to `orphaned/`.
 fn directories_to_remove(
-    shared: &Shared,
+    shared: &StoreState,
     garbage: &[Garbage],
     deleted: Vec<TopicPartition>,
 ) -> Vec<TopicPartition> {
@@ -235,9 +233,9 @@ fn directories_to_remove(
 
 /// Writes the checkpoint file, then its copy.
 fn write_manifest(
-    shared: &Shared,
+    shared: &StoreState,
     manifest: &Manifest,
-    progress: &mut Progress,
+    progress: &mut CheckpointState,
     pauses: &mut Pauses<'_>,
 ) -> io::Result<Outcome> {
     let bytes = manifest.encode()?;
@@ -261,8 +259,8 @@ fn write_manifest(
     Ok(Outcome::Done)
 }
 
-/// Replaces a file atomically. On a full disk, deletes the ballast and tries once more.
-fn write_using_ballast(shared: &Shared, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Replaces a file atomically. On a full disk, deletes the [`ballast`] file and tries once more.
+fn write_using_ballast(shared: &StoreState, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let Err(error) = shared.disk.write_file_atomically(path, bytes) else { return Ok(()) };
     if error.kind() == io::ErrorKind::StorageFull && ballast::give_up(shared) {
         return shared.disk.write_file_atomically(path, bytes);
@@ -271,7 +269,7 @@ fn write_using_ballast(shared: &Shared, path: &Path, bytes: &[u8]) -> io::Result
 }
 
 /// Removes files that no durable checkpoint lists.
-fn remove_garbage(shared: &Shared, garbage: Vec<Garbage>, pauses: &mut Pauses<'_>) -> io::Result<()> {
+fn remove_garbage(shared: &StoreState, garbage: Vec<Garbage>, pauses: &mut Pauses<'_>) -> io::Result<()> {
     if !garbage.is_empty() && !shared.has_logs() {
         // Without its identity file and without its last log, the volume would look unmounted at the next start.
         match check_identity_of_logs(shared) {
@@ -288,7 +286,7 @@ fn remove_garbage(shared: &Shared, garbage: Vec<Garbage>, pauses: &mut Pauses<'_
 }
 
 /// Only logs an error, because the next start finds the files again.
-fn remove(shared: &Shared, garbage: Garbage) {
+fn remove(shared: &StoreState, garbage: Garbage) {
     let removed = match garbage {
         Garbage::Segment { tp, base, number } => remove_segment(shared, tp, base, number),
         Garbage::Log { tp } => ignore_missing(shared.remove_log_dir(tp)),
@@ -300,7 +298,7 @@ fn remove(shared: &Shared, garbage: Garbage) {
 }
 
 /// Tries to remove each file of a segment, and returns the first error.
-fn remove_segment(shared: &Shared, tp: TopicPartition, base: Offset, number: u64) -> io::Result<()> {
+fn remove_segment(shared: &StoreState, tp: TopicPartition, base: Offset, number: u64) -> io::Result<()> {
     let dir = log_dir(&shared.root, tp);
     let index = shared.disk.remove_file(&dir.join(index_name(base, number)));
     let keys = shared.disk.remove_file(&dir.join(keys_name(base, number)));
@@ -339,7 +337,7 @@ mod tests {
         }
         let listed = store.shared().all_logs();
         assert!(store.delete_log(tp(1)) && store.quarantine_log(tp(2)));
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = StoreSnapshot::default();
         for log in listed {
             snapshot.add(store.shared(), Kind::Running, log);
         }
@@ -368,7 +366,7 @@ mod tests {
         let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
         log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         let shared = store.shared();
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = StoreSnapshot::default();
         snapshot.add(shared, Kind::Running, log);
         assert!(store.delete_log(tp(0)));
         assert_eq!(shared.files.len(), 0);

@@ -5,7 +5,7 @@
 //! checkpoint, a backlog waits for the journal, or the journal or the disk runs short of space. A node with a log of
 //! `flush=interval` never pauses, because the same thread syncs that log.
 
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::time::Duration;
 
 /// Work after which a pause follows.
@@ -18,7 +18,7 @@ const BACKLOG_BYTES: usize = 1 << 20;
 
 /// Decides about the pauses of one checkpoint. Times are those of the disk's clock.
 pub struct Pauses<'a> {
-    shared: &'a Shared,
+    shared: &'a StoreState,
     /// `None`: there are no pauses.
     until: Option<Duration>,
     working_since: Duration,
@@ -26,17 +26,17 @@ pub struct Pauses<'a> {
 
 impl<'a> Pauses<'a> {
     /// For work that a caller waits for.
-    pub fn none(shared: &'a Shared) -> Self {
+    pub fn none(shared: &'a StoreState) -> Self {
         Pauses { shared, until: None, working_since: Duration::ZERO }
     }
 
     /// For work in the background that begins now.
-    pub fn begin(shared: &'a Shared) -> Self {
+    pub fn begin(shared: &'a StoreState) -> Self {
         Pauses::for_at_most(shared, TIME_LIMIT)
     }
 
     /// Like [`Pauses::begin`], with another time limit.
-    pub fn for_at_most(shared: &'a Shared, time_limit: Duration) -> Self {
+    pub fn for_at_most(shared: &'a StoreState, time_limit: Duration) -> Self {
         // A simulated disk does not know its condition, and its workers share one thread.
         if shared.disk.condition().is_none() {
             return Pauses::none(shared);

@@ -9,7 +9,7 @@ use crate::disk::OpenMode;
 use crate::files::FileKey;
 use crate::log::{PartitionLog, segment_path};
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const STEP_FILES: usize = 16;
 const TIME_LIMIT: Duration = Duration::from_secs(15);
 
 /// Syncs files until at most `dirty_max` are dirty, or a caller waits for the checkpoint. An error is fatal.
-pub fn run(shared: &Shared, dirty_max: usize) -> io::Result<()> {
+pub fn run(shared: &StoreState, dirty_max: usize) -> io::Result<()> {
     let mut pauses = Pauses::for_at_most(shared, TIME_LIMIT);
     let mut synced_lengths = BTreeMap::new();
     let mut last_pass = usize::MAX;
@@ -53,13 +53,13 @@ fn grown_segments(
     synced_lengths: &BTreeMap<FileKey, u64>,
 ) -> Vec<(TopicPartition, Segment)> {
     let tp = log.topic_partition();
-    let inner = log.lock();
-    let unsynced = inner.segments.iter().filter(|segment| inner.dirty.contains(&segment.number));
+    let state = log.lock();
+    let unsynced = state.segments.iter().filter(|segment| state.dirty.contains(&segment.number));
     let grown = unsynced.filter(|segment| synced_lengths.get(&(tp, segment.number)) != Some(&segment.bytes));
     grown.map(|segment| (tp, *segment)).collect()
 }
 
-fn sync_files(shared: &Shared, segments: &[(TopicPartition, Segment)]) -> io::Result<()> {
+fn sync_files(shared: &StoreState, segments: &[(TopicPartition, Segment)]) -> io::Result<()> {
     let mut files = Vec::new();
     for (tp, segment) in segments {
         // The cache of open files would close other files to make room. The checkpoint covers a file that does not open.

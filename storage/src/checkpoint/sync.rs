@@ -15,13 +15,13 @@
 //! ends the process. That does not cover bytes that recovery finds in a file and keeps. A file that was closed before its
 //! bulk was synced is checked only by the next checkpoint, which logs a warning if it cannot open the file.
 
-use super::{LOG_TARGET, Pauses, ignore_missing};
+use super::{Pauses, ignore_missing};
 use crate::disk::{DiskFile, OpenMode, is_out_of_descriptors};
-use crate::files::{Written, check_kept};
-use crate::log::{Health, Inner, PartitionLog, open_segment, segment_path};
+use crate::files::{UnsyncedWrites, check_kept};
+use crate::log::{LogState, LogStatus, PartitionLog, open_segment, segment_path};
 use crate::page_cache::ColdRange;
 use crate::segment::{LOGS, Segment, log_dir};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -53,28 +53,32 @@ enum SyncOutcome {
 
 impl UnsyncedFiles {
     /// Takes over the unsynced files of a log.
-    pub fn take(&mut self, shared: &Shared, inner: &mut Inner, tp: TopicPartition) {
-        let dirty = std::mem::take(&mut inner.dirty);
-        let unsynced = inner.segments.iter().filter(|segment| dirty.contains(&segment.number));
+    pub fn take(&mut self, shared: &StoreState, state: &mut LogState, tp: TopicPartition) {
+        let dirty = std::mem::take(&mut state.dirty);
+        let unsynced = state.segments.iter().filter(|segment| dirty.contains(&segment.number));
         let unsynced: Vec<Segment> = unsynced.copied().collect();
         for segment in unsynced {
             match shared.files.take_written(&(tp, segment.number)) {
-                Some(Written { from, file: Some(file) }) => self.open.push((file, from..segment.bytes)),
-                Some(Written { from, file: None }) => self.closed.push((tp, segment, from..segment.bytes)),
+                Some(UnsyncedWrites { from, file: Some(file) }) => {
+                    self.open.push((file, from..segment.bytes))
+                }
+                Some(UnsyncedWrites { from, file: None }) => {
+                    self.closed.push((tp, segment, from..segment.bytes))
+                }
                 None => self.closed.push((tp, segment, 0..0)),
             }
-            if let Some(cold) = ColdRange::take(inner, tp, segment) {
+            if let Some(cold) = ColdRange::take(state, tp, segment) {
                 self.cold.push(cold);
             }
         }
-        if inner.new_names {
-            inner.new_names = false;
+        if state.new_names {
+            state.new_names = false;
             self.dirs.push(tp);
         }
     }
 
     /// Makes the files durable. Returns the ranges that may then leave the page cache. An error is fatal.
-    pub fn sync(self, shared: &Shared, pauses: &mut Pauses<'_>) -> io::Result<Vec<ColdRange>> {
+    pub fn sync(self, shared: &StoreState, pauses: &mut Pauses<'_>) -> io::Result<Vec<ColdRange>> {
         if self.is_incomplete || self.sync_one_by_one(shared, pauses)? == SyncOutcome::NeedsFilesystemSync {
             shared.volumes.sync(&*shared.disk)?;
         }
@@ -89,7 +93,7 @@ impl UnsyncedFiles {
         Ok(self.cold)
     }
 
-    fn sync_one_by_one(&self, shared: &Shared, pauses: &mut Pauses<'_>) -> io::Result<SyncOutcome> {
+    fn sync_one_by_one(&self, shared: &StoreState, pauses: &mut Pauses<'_>) -> io::Result<SyncOutcome> {
         let UnsyncedFiles { open, closed, dirs, .. } = self;
         if shared.syncs_at_once && !closed.is_empty() {
             return Ok(SyncOutcome::NeedsFilesystemSync);
@@ -120,15 +124,15 @@ impl UnsyncedFiles {
 }
 
 /// Makes all appends to these logs durable (`flush=interval`).
-pub fn sync_logs(shared: &Shared, logs: &[Arc<PartitionLog>]) -> io::Result<()> {
+pub fn sync_logs(shared: &StoreState, logs: &[Arc<PartitionLog>]) -> io::Result<()> {
     // The lock keeps a checkpoint from relying on this sync before it has finished.
     let mut progress = shared.checkpointing.lock();
     let mut unsynced = UnsyncedFiles::default();
     for log in logs {
-        let mut inner = log.lock();
+        let mut state = log.lock();
         // A checkpoint may have removed the files of a deleted log.
-        if inner.health != Health::Deleted {
-            unsynced.take(shared, &mut inner, log.topic_partition());
+        if state.status != LogStatus::Deleted {
+            unsynced.take(shared, &mut state, log.topic_partition());
         }
     }
     let synced = unsynced.sync(shared, &mut Pauses::none(shared));
@@ -142,25 +146,25 @@ pub fn sync_logs(shared: &Shared, logs: &[Arc<PartitionLog>]) -> io::Result<()> 
 }
 
 /// Limit on the files that a checkpoint with pauses syncs one by one. It is higher, because a `syncfs` cannot pause.
-pub fn files_max_with_pauses(shared: &Shared) -> usize {
+pub fn files_max_with_pauses(shared: &StoreState) -> usize {
     shared.config.sync_files_max.saturating_mul(4)
 }
 
 /// Whether one sync of the file system should replace the syncs of this many files.
-fn are_too_many(shared: &Shared, files: usize, pauses: &Pauses<'_>) -> bool {
+fn are_too_many(shared: &StoreState, files: usize, pauses: &Pauses<'_>) -> bool {
     let files_max =
         if pauses.has_time() { files_max_with_pauses(shared) } else { shared.config.sync_files_max };
     shared.syncs_at_once && files > files_max
 }
 
-pub fn sync_segment(shared: &Shared, tp: TopicPartition, segment: &Segment) -> io::Result<()> {
+pub fn sync_segment(shared: &StoreState, tp: TopicPartition, segment: &Segment) -> io::Result<()> {
     let file = open_segment(shared, tp, segment)?;
     file.sync_data()
 }
 
 /// Runs [`check_kept`] on a file that was closed after a write.
 fn check_closed_file(
-    shared: &Shared,
+    shared: &StoreState,
     tp: TopicPartition,
     segment: &Segment,
     written: Range<u64>,
@@ -175,20 +179,20 @@ fn check_closed_file(
         // The log has dropped the file meanwhile, or its reader reports the damage.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, log = %tp, %error, "cannot check that a synced segment is complete");
+            tracing::warn!(log = %tp, %error, "cannot check that a synced segment is complete");
         }
     }
     Ok(())
 }
 
 /// Ignores a deleted file, which reads and the scrub report. An unmounted volume remains an error.
-fn ignore_deleted(shared: &Shared, result: io::Result<()>) -> io::Result<()> {
+fn ignore_deleted(shared: &StoreState, result: io::Result<()>) -> io::Result<()> {
     if result.is_err() && shared.has_logs() { ignore_missing(result) } else { result }
 }
 
 /// Syncs a directory, for callers that retry after errors. A failed sync ends the process, because a second sync could
 /// succeed without writing anything.
-pub fn sync_dir_or_end(shared: &Shared, dir: &Path) -> io::Result<()> {
+pub fn sync_dir_or_end(shared: &StoreState, dir: &Path) -> io::Result<()> {
     let Err(error) = shared.disk.sync_dir(dir) else { return Ok(()) };
     // Operators may move `orphaned/` at any time. If the directory did not open, no sync has failed.
     let is_open_error = is_out_of_descriptors(&error) || error.kind() == io::ErrorKind::NotFound;

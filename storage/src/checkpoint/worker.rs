@@ -3,7 +3,7 @@
 use super::sync::sync_logs;
 use super::{Kind, Outcome, run, run_routine};
 use crate::log::PartitionLog;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::worker::Worker;
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 /// Does the slow file work, so that the journal need not wait for it.
 #[derive(Debug)]
 pub struct CheckpointWorker {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     /// The last checkpoint found the disk full.
     must_retry: bool,
     /// Logs with `flush=interval`, and the shortest of their intervals.
@@ -24,7 +24,7 @@ pub struct CheckpointWorker {
 }
 
 impl CheckpointWorker {
-    pub fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<StoreState>) -> Self {
         CheckpointWorker { shared, must_retry: false, interval_logs: Vec::new(), interval: None }
     }
 

@@ -22,7 +22,7 @@
 //! replica leads and sweeps. Other replicas are not affected.
 
 use super::keys::KeyMap;
-use super::transactions::{AbortedBatches, Remains, Unfinished};
+use super::transactions::{AbortedBatches, OpenTransactions, RemainingBatches};
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::damage::replaces_lost_records;
 use crate::time::TIME_UNKNOWN;
@@ -67,7 +67,7 @@ pub struct Rules<'a> {
     /// Producers whose last marker may yet be truncated. An earlier marker is then the last, so all their markers stay.
     pub undecided: &'a BTreeSet<ProducerId>,
     /// The present time. While it is unknown, no tombstone is removed, and none begins to age.
-    pub now_ms: i64,
+    pub wall_ms: i64,
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
 }
@@ -75,8 +75,8 @@ pub struct Rules<'a> {
 impl Rules<'_> {
     /// Whether a tombstone or marker at `offset` in this batch has been kept for long enough, and every replica has it.
     fn has_expired(&self, header: &BatchHeader, offset: Offset) -> bool {
-        self.now_ms != TIME_UNKNOWN
-            && header.delete_horizon().is_some_and(|horizon_ms| horizon_ms <= self.now_ms)
+        self.wall_ms != TIME_UNKNOWN
+            && header.delete_horizon().is_some_and(|horizon_ms| horizon_ms <= self.wall_ms)
             && offset < self.tombstone_bound
     }
 
@@ -121,7 +121,7 @@ pub struct Filter {
     pub removed: u64,
     /// End of the last batch from which an expired tombstone or marker was removed.
     pub purged_to: Offset,
-    unfinished: Unfinished,
+    open_transactions: OpenTransactions,
     /// End of the last batch.
     end: Offset,
 }
@@ -139,7 +139,7 @@ impl Filter {
             return self.decide_marker(rules, header, batch);
         }
         let action = self.decide_records(rules, header, batch);
-        self.unfinished.note(header, action.is_some());
+        self.open_transactions.note(header, action.is_some());
         action.unwrap_or_else(|| rules.without_records(header))
     }
 
@@ -148,14 +148,17 @@ impl Filter {
             return BatchAction::Keep;
         }
         let Some(marker) = Marker::from_batch(batch) else { return BatchAction::Keep };
-        let remains = self.unfinished.end(marker.producer);
+        let remaining = self.open_transactions.end(marker.producer);
         let offset = header.base_offset();
         let may_be_last = rules.remembered.contains(&offset) || rules.undecided.contains(&marker.producer);
-        if remains == Remains::Nothing && rules.has_expired(header, offset) && !may_be_last {
+        if remaining == RemainingBatches::Nothing && rules.has_expired(header, offset) && !may_be_last {
             self.purged_to = header.next_offset();
             return BatchAction::Remove;
         }
-        if remains == Remains::Batches || header.delete_horizon().is_some() || rules.now_ms == TIME_UNKNOWN {
+        if remaining == RemainingBatches::Batches
+            || header.delete_horizon().is_some()
+            || rules.wall_ms == TIME_UNKNOWN
+        {
             return BatchAction::Keep;
         }
         let Ok(decoded) = decode_checked(batch) else { return BatchAction::Keep };
@@ -164,7 +167,7 @@ impl Filter {
             TransactionOutcome::Aborted => rules.delete_retention_ms.max(ABORT_RETENTION_MIN_MS),
         };
         let mut builder = BatchBuilder::rewrite(header);
-        builder.set_delete_horizon(rules.now_ms.saturating_add(retention_ms));
+        builder.set_delete_horizon(rules.wall_ms.saturating_add(retention_ms));
         for record in decoded.iter().flatten() {
             builder.append_record(&record);
         }
@@ -206,7 +209,7 @@ impl Filter {
             return None;
         }
         // The horizon is set only when the map covers the whole batch, so that each tombstone stays for the full time.
-        let sets_horizon = rules.now_ms != TIME_UNKNOWN
+        let sets_horizon = rules.wall_ms != TIME_UNKNOWN
             && has_tombstones
             && header.delete_horizon().is_none()
             && header.last_offset() < rules.mapped_to;
@@ -215,7 +218,7 @@ impl Filter {
         }
         let mut builder = BatchBuilder::rewrite(header);
         if sets_horizon {
-            builder.set_delete_horizon(rules.now_ms.saturating_add(rules.delete_retention_ms));
+            builder.set_delete_horizon(rules.wall_ms.saturating_add(rules.delete_retention_ms));
         }
         for record in decoded.iter().flatten() {
             if self.decide_record(rules, header, &record) != RecordAction::Remove {

@@ -21,7 +21,7 @@ struct Slot {
     offset: i64,
 }
 
-/// Map from keys to their last offsets: see the module.
+/// Map from the hashes of keys to their last offsets.
 #[derive(Debug)]
 pub struct KeyMap {
     slots: Vec<Slot>,

@@ -15,7 +15,7 @@
 //!   removes the new file because it is not listed. So there is no third state, and no journal entry is needed:
 //!   compaction changes nothing that journal entries depend on. Batch ends in a compacted segment are also
 //!   batch ends in the segments that it replaced.
-//! * Files of compacted segments have their own range of numbers ([`crate::numbers`]). For a log
+//! * Files of compacted segments have their own range of numbers ([`crate::file_numbers`]). For a log
 //!   without the journal, recovery adopts files with consecutive numbers; it must neither find these files
 //!   among them nor miss a number.
 //! * Batches stay contiguous. A *filler*, a batch without records, replaces each run of removed batches of
@@ -24,7 +24,8 @@
 //!   starts of leader epochs.
 //! * Nothing at or above the last stable offset is touched, nor anything that changes while the pass runs: a pass
 //!   ends when one of its segments is truncated or dropped.
-//! * No pass runs while the log has a hole, or continues after a repair. The lost record may be the one that supersedes.
+//! * No pass runs while the log has a damaged range, or continues after a repair. The lost record may be the one that
+//!   supersedes.
 //! * A batch by which a producer is remembered (its last five) keeps its header, so the state derived from
 //!   the log is the same before and after. Its last marker stays too.
 //! * A pass removes all aborted records from the log start on, so a compacted segment lists no aborted transactions. A
@@ -44,7 +45,7 @@ pub(crate) use keys::KeyMap;
 pub(crate) use transactions::AbortedBatches;
 pub use worker::CompactionWorker;
 
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::store::Store;
 use crate::worker::Waker;
 use parking_lot::Mutex;
@@ -71,9 +72,9 @@ pub struct CompactionStats {
 /// Request to the worker.
 #[derive(Clone, Copy, Debug, Default)]
 struct WorkRequest {
-    now_ms: i64,
+    wall_ms: i64,
     budget_bytes: u64,
-    look: bool,
+    rescan: bool,
 }
 
 /// State shared by the store and its compaction worker.
@@ -82,7 +83,7 @@ pub(crate) struct Compaction {
     request: Mutex<WorkRequest>,
     stats: Mutex<CompactionStats>,
     waker: OnceLock<Waker>,
-    /// The worker has a pass in progress, or logs to look at.
+    /// The worker has a pass in progress, or logs to scan.
     busy: AtomicBool,
 }
 
@@ -93,14 +94,14 @@ impl Compaction {
 }
 
 impl Store {
-    /// Lets the worker read and write about `budget_bytes` for compaction. With `look`, it also searches for
+    /// Lets the worker read and write about `budget_bytes` for compaction. With `rescan`, it also searches for
     /// logs that are due once its current pass is complete. An unused budget expires.
-    pub fn compact(&self, now_ms: i64, budget_bytes: u64, look: bool) {
+    pub fn compact(&self, wall_ms: i64, budget_bytes: u64, rescan: bool) {
         let compaction = &self.shared().compaction;
         {
             let mut request = compaction.request.lock();
-            *request = WorkRequest { now_ms, budget_bytes, look: request.look || look };
-            if look {
+            *request = WorkRequest { wall_ms, budget_bytes, rescan: request.rescan || rescan };
+            if rescan {
                 compaction.busy.store(true, Ordering::Release);
             }
         }
@@ -111,7 +112,7 @@ impl Store {
         }
     }
 
-    /// Whether the worker has a pass in progress or logs to look at, and so needs further budgets.
+    /// Whether the worker has a pass in progress or logs to scan, and so needs further budgets.
     pub fn is_compacting(&self) -> bool {
         self.shared().compaction.busy.load(Ordering::Acquire)
     }

@@ -38,9 +38,9 @@ impl Output {
             return Err(PassError::NoSpace);
         }
         let (number, interval_bytes) = {
-            let mut inner = log.lock();
-            inner.usable().map_err(|_| PassError::Changed)?;
-            (inner.take_compacted_number(), inner.config.index_interval_bytes)
+            let mut state = log.lock();
+            state.usable().map_err(|_| PassError::Changed)?;
+            (state.take_compacted_number(), state.config.index_interval_bytes)
         };
         let newest = replaced.iter().map(|segment| segment.newest_append_ms).max().unwrap_or_default();
         let mut segment = Segment::new(replaced[0].base, number, newest);
@@ -118,17 +118,17 @@ impl Output {
             producers.transactions.clear_aborted();
         }
         store_index(shared, tp, &self.segment, &self.index, producers.as_ref());
-        let mut inner = log.lock();
-        if inner.compaction_revision() != Some(revision) {
+        let mut state = log.lock();
+        if state.compaction_revision() != Some(revision) {
             return Err(PassError::Changed);
         }
-        assert!(inner.damage.holes.is_empty(), "a log with a hole is not compacted");
-        let is_replaced = inner.replace_segments(shared, tp, replaced, self.segment);
+        assert!(state.damage.ranges.is_empty(), "a log with a hole is not compacted");
+        let is_replaced = state.replace_segments(shared, tp, replaced, self.segment);
         if !is_replaced {
             return Err(PassError::Changed);
         }
-        inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to);
-        inner.check_invariants();
+        state.damage.purged_to = state.damage.purged_to.max(self.purged_to);
+        state.check_invariants();
         Ok(written)
     }
 

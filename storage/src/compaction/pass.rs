@@ -14,10 +14,10 @@ use super::error::PassError;
 use super::filter::{BatchAction, Filter, Rules, decode_checked};
 use super::keys::KeyMap;
 use super::output::Output;
-use super::plan::{Candidate, LogView, candidate, groups};
+use super::plan::{Candidate, LogBounds, candidate, groups};
 use super::transactions::AbortedBatches;
 use crate::epochs::EpochCache;
-use crate::log::{Inner, PartitionLog, StorageFault, open_segment, read_fault};
+use crate::log::{LogState, PartitionLog, StorageFault, open_segment, read_fault};
 use crate::page_cache::release_range;
 use crate::segment::{Scanner, Segment};
 use bytes::Bytes;
@@ -51,7 +51,7 @@ pub enum PassProgress {
 
 /// The log as it was when the pass began.
 #[derive(Debug)]
-struct Source {
+struct SourceLog {
     log: Arc<PartitionLog>,
     segments: Vec<Segment>,
     epochs: EpochCache,
@@ -60,7 +60,7 @@ struct Source {
 
 /// A batch boundary in the source.
 #[derive(Clone, Copy, Debug)]
-struct BatchPosition {
+struct BatchCursor {
     /// Index of the segment.
     segment: usize,
     position: u64,
@@ -69,11 +69,11 @@ struct BatchPosition {
 
 #[derive(Debug)]
 enum Stage {
-    Map(BatchPosition),
+    Map(BatchCursor),
     Clean {
         /// Groups of segments that are left, the current one first.
         groups: VecDeque<Range<usize>>,
-        place: BatchPosition,
+        cursor: BatchCursor,
         /// `None` while nothing to remove was found in the current segment.
         output: Option<Box<Output>>,
         filter: Filter,
@@ -85,8 +85,8 @@ enum Stage {
 /// A pass in progress.
 #[derive(Debug)]
 pub struct Pass {
-    source: Source,
-    /// See [`Inner::compaction_revision`].
+    source: SourceLog,
+    /// See [`LogState::compaction_revision`].
     revision: u64,
     dirty_from: Offset,
     /// End of the records that the map covers, exact once the map is complete.
@@ -98,31 +98,32 @@ pub struct Pass {
     tombstone_bound: Offset,
     segment_bytes: u64,
     delete_retention_ms: i64,
-    now_ms: i64,
+    wall_ms: i64,
     stage: Stage,
 }
 
 /// Returns the part of the log that a pass would cover, if a pass is due.
-pub fn due(inner: &Inner, now_ms: i64) -> Option<Candidate> {
-    let config = inner.config.compaction.as_ref()?;
-    inner.compaction_revision()?;
-    let view = LogView { start: inner.start, compacted_to: inner.compacted_to, bound: inner.removal_bound() };
-    candidate(inner.segments.iter(), view, config, now_ms)
+pub fn due(state: &LogState, wall_ms: i64) -> Option<Candidate> {
+    let config = state.config.compaction.as_ref()?;
+    state.compaction_revision()?;
+    let bounds =
+        LogBounds { start: state.start, compacted_to: state.compacted_to, bound: state.removal_bound() };
+    candidate(state.segments.iter(), bounds, config, wall_ms)
 }
 
-impl Inner {
+impl LogState {
     /// A number that must stay the same during a pass. `None`: the log cannot be compacted now.
     pub(super) fn compaction_revision(&self) -> Option<u64> {
-        if self.usable().is_err() || !self.damage.holes.is_empty() {
+        if self.usable().is_err() || !self.damage.ranges.is_empty() {
             return None;
         }
         Some(self.truncations + self.repairs)
     }
 }
 
-impl Source {
-    fn begin(&self, segment: usize) -> BatchPosition {
-        BatchPosition { segment, position: 0, offset: self.segments[segment].base }
+impl SourceLog {
+    fn begin(&self, segment: usize) -> BatchCursor {
+        BatchCursor { segment, position: 0, offset: self.segments[segment].base }
     }
 
     /// Converts the error of a read at `offset`. If the bytes are unreadable, the log is told to read them again.
@@ -139,36 +140,36 @@ impl Source {
     }
 
     /// Checks batches and passes them to `visit` until it breaks, the budget is spent or the segment ends.
-    /// Returns whether the segment ended. `place` is then after the last batch that was passed.
+    /// Returns whether the segment ended. `cursor` is then after the last batch that was passed.
     fn read(
         &self,
-        place: &mut BatchPosition,
+        cursor: &mut BatchCursor,
         cost: &mut PassCost,
         budget: u64,
         mut visit: impl FnMut(&mut PassCost, &BatchHeader, Bytes) -> Result<ControlFlow<()>, PassError>,
     ) -> Result<bool, PassError> {
-        let segment = &self.segments[place.segment];
+        let segment = &self.segments[cursor.segment];
         let tp = self.log.topic_partition();
         let file = match open_segment(&self.log.shared, tp, segment) {
             Ok(file) => file,
-            Err(error) => return Err(self.note_read_error(segment, place.offset, error)),
+            Err(error) => return Err(self.note_read_error(segment, cursor.offset, error)),
         };
-        let begin = place.position;
-        let mut scanner = Scanner::new(&*file, begin, segment.bytes, place.offset, true);
+        let begin = cursor.position;
+        let mut scanner = Scanner::new(&*file, begin, segment.bytes, cursor.offset, true);
         let mut ended = false;
         while cost.bytes() < budget {
             let (position, header) = match scanner.next_batch() {
                 Ok(Some(Ok(batch))) => batch,
                 Ok(Some(Err(bad))) => {
                     tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "compaction found damage");
-                    return Err(PassError::Damaged(segment.number, place.offset));
+                    return Err(PassError::Damaged(segment.number, cursor.offset));
                 }
-                Ok(None) if place.offset == segment.end => {
+                Ok(None) if cursor.offset == segment.end => {
                     ended = true;
                     break;
                 }
-                Ok(None) => return Err(PassError::Damaged(segment.number, place.offset)),
-                Err(error) => return Err(self.note_read_error(segment, place.offset, error)),
+                Ok(None) => return Err(PassError::Damaged(segment.number, cursor.offset)),
+                Err(error) => return Err(self.note_read_error(segment, cursor.offset, error)),
             };
             // The epoch is outside the checksum, so it is compared here. Epochs below the log start are no
             // longer known.
@@ -179,35 +180,35 @@ impl Source {
             }
             let batch = Bytes::copy_from_slice(scanner.batch_bytes(position, header.size_in_bytes()));
             cost.read += batch.len() as u64;
-            place.position = scanner.position();
-            place.offset = header.next_offset();
+            cursor.position = scanner.position();
+            cursor.offset = header.next_offset();
             if visit(cost, &header, batch)?.is_break() {
                 break;
             }
         }
-        release_range(&*file, begin..place.position);
+        release_range(&*file, begin..cursor.position);
         Ok(ended)
     }
 }
 
 impl Pass {
     /// Begins a pass over a log. `None`: none is due.
-    pub fn begin(log: &Arc<PartitionLog>, now_ms: i64) -> Result<Option<Pass>, PassError> {
+    pub fn begin(log: &Arc<PartitionLog>, wall_ms: i64) -> Result<Option<Pass>, PassError> {
         let shared = &log.shared;
         let tp = log.topic_partition();
-        let mut inner = log.lock();
-        let Some(Candidate { segments, dirty_from, .. }) = due(&inner, now_ms) else { return Ok(None) };
-        let config = inner.config.compaction.expect("a pass is due only for a compacted log");
+        let mut state = log.lock();
+        let Some(Candidate { segments, dirty_from, .. }) = due(&state, wall_ms) else { return Ok(None) };
+        let config = state.config.compaction.expect("a pass is due only for a compacted log");
         let end = segments.last().expect("a candidate has a dirty segment").end;
-        assert!(end <= inner.removal_bound(), "nothing at or above the last stable offset is compacted");
-        let producers = match inner.load(shared, tp) {
-            Ok(loaded) => &loaded.producers,
+        assert!(end <= state.removal_bound(), "nothing at or above the last stable offset is compacted");
+        let producers = match state.load(shared, tp) {
+            Ok(append_state) => &append_state.producers,
             Err(StorageFault::Damaged(from)) => {
-                log.note_suspect(&mut inner, from);
+                log.note_suspect(&mut state, from);
                 return Err(PassError::Changed);
             }
             Err(StorageFault::Unreadable(from, error)) => {
-                log.note_unreadable(&mut inner, from, &error);
+                log.note_unreadable(&mut state, from, &error);
                 return Err(PassError::Failed(error));
             }
             Err(StorageFault::Full) => return Err(PassError::NoSpace),
@@ -217,21 +218,22 @@ impl Pass {
         let undecided = producers.transactions.with_undecided_marker().collect();
         let first = segments.iter().position(|segment| segment.end > dirty_from).unwrap_or_default();
         let dirty = u64::try_from(end.get() - dirty_from.get()).unwrap_or_default();
-        let source = Source { log: log.clone(), segments, epochs: inner.epochs.clone(), start: inner.start };
+        let source =
+            SourceLog { log: log.clone(), segments, epochs: state.epochs.clone(), start: state.start };
         Ok(Some(Pass {
             stage: Stage::Map(source.begin(first)),
             source,
-            revision: inner.compaction_revision().ok_or(PassError::Changed)?,
+            revision: state.compaction_revision().ok_or(PassError::Changed)?,
             dirty_from,
             mapped_to: end,
             keys: KeyMap::new(shared.config.dedupe_buffer_bytes, dirty, shared.directory_id),
             aborted: AbortedBatches::default(),
             remembered,
             undecided,
-            tombstone_bound: inner.tombstone_bound,
-            segment_bytes: inner.config.segment_bytes,
+            tombstone_bound: state.tombstone_bound,
+            segment_bytes: state.config.segment_bytes,
             delete_retention_ms: config.delete_retention_ms,
-            now_ms,
+            wall_ms,
         }))
     }
 
@@ -256,13 +258,13 @@ impl Pass {
 
     /// Adds the keys of the current segment to the map. Begins to clean when the map is full or complete.
     fn map(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
-        let Stage::Map(place) = &mut self.stage else { unreachable!("the pass is mapping") };
-        self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
+        let Stage::Map(cursor) = &mut self.stage else { unreachable!("the pass is mapping") };
+        self.aborted.load(&self.source.log, &self.source.segments[cursor.segment])?;
         let keys = &mut self.keys;
         let aborted = &self.aborted;
         let dirty_from = self.dirty_from;
         let mut full_at = None;
-        let ended = self.source.read(place, cost, budget, |_, header, batch| {
+        let ended = self.source.read(cursor, cost, budget, |_, header, batch| {
             if header.next_offset() <= dirty_from || header.is_control() || aborted.contains(header) {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -279,7 +281,7 @@ impl Pass {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let next = place.segment + 1;
+        let next = cursor.segment + 1;
         if let Some(full_at) = full_at {
             self.mapped_to = full_at;
         } else if !ended {
@@ -292,7 +294,7 @@ impl Pass {
         let groups = groups(&self.source.segments[..covered], self.segment_bytes).into();
         self.stage = Stage::Clean {
             groups,
-            place: self.source.begin(0),
+            cursor: self.source.begin(0),
             output: None,
             filter: Filter::default(),
             before_group: Filter::default(),
@@ -302,7 +304,7 @@ impl Pass {
 
     /// Filters the batches of the current segment. Installs the output at the end of a group.
     fn clean(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
-        let Stage::Clean { groups, place, output, filter, before_group } = &mut self.stage else {
+        let Stage::Clean { groups, cursor, output, filter, before_group } = &mut self.stage else {
             unreachable!("the pass is cleaning")
         };
         let group = groups.front().expect("a group is left").clone();
@@ -310,7 +312,7 @@ impl Pass {
         if output.is_none() && replaced.len() > 1 {
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
         }
-        self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
+        self.aborted.load(&self.source.log, &self.source.segments[cursor.segment])?;
         let rules = Rules {
             keys: &self.keys,
             aborted: &self.aborted,
@@ -318,12 +320,12 @@ impl Pass {
             remembered: &self.remembered,
             undecided: &self.undecided,
             tombstone_bound: self.tombstone_bound,
-            now_ms: self.now_ms,
+            wall_ms: self.wall_ms,
             delete_retention_ms: self.delete_retention_ms,
         };
         let removed_before = filter.removed;
         let mut begin_output = false;
-        let ended = self.source.read(place, cost, budget, |cost, header, batch| {
+        let ended = self.source.read(cursor, cost, budget, |cost, header, batch| {
             let action = filter.decide(&rules, header, &batch);
             match (output.as_mut(), action) {
                 (None, BatchAction::Keep) => {}
@@ -342,16 +344,16 @@ impl Pass {
             // Some batch of this segment changes, so the segment is read again from its start.
             filter.clone_from(before_group);
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
-            *place = self.source.begin(group.start);
+            *cursor = self.source.begin(group.start);
             return Ok(());
         }
         cost.records_removed += filter.removed - removed_before;
         if !ended {
             return Ok(());
         }
-        place.segment += 1;
-        if place.segment < group.end {
-            *place = self.source.begin(place.segment);
+        cursor.segment += 1;
+        if cursor.segment < group.end {
+            *cursor = self.source.begin(cursor.segment);
             return Ok(());
         }
         if let Some(output) = output.as_mut() {
@@ -363,17 +365,17 @@ impl Pass {
         groups.pop_front();
         before_group.clone_from(filter);
         if let Some(next) = groups.front() {
-            *place = self.source.begin(next.start);
+            *cursor = self.source.begin(next.start);
         }
         Ok(())
     }
 
     fn complete(&mut self) -> Result<(), PassError> {
-        let mut inner = self.source.log.lock();
-        if inner.compaction_revision() != Some(self.revision) {
+        let mut state = self.source.log.lock();
+        if state.compaction_revision() != Some(self.revision) {
             return Err(PassError::Changed);
         }
-        inner.compacted_to = inner.compacted_to.max(self.mapped_to.min(inner.end));
+        state.compacted_to = state.compacted_to.max(self.mapped_to.min(state.end));
         Ok(())
     }
 

@@ -30,7 +30,7 @@ pub struct Candidate {
 
 /// Properties of a log that [`candidate`] needs.
 #[derive(Clone, Copy, Debug)]
-pub struct LogView {
+pub struct LogBounds {
     pub start: Offset,
     /// End of the records covered by earlier passes.
     pub compacted_to: Offset,
@@ -41,22 +41,22 @@ pub struct LogView {
 /// Returns the part of this log that a pass would cover, if a pass is due.
 pub fn candidate<'a>(
     segments: impl Iterator<Item = &'a Segment>,
-    view: LogView,
+    bounds: LogBounds,
     config: &CompactionConfig,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Option<Candidate> {
     let eligible = segments.take_while(|segment| {
         segment.closed
-            && segment.end <= view.bound
-            && age_ms(now_ms, segment.newest_append_ms) >= config.min_lag_ms
+            && segment.end <= bounds.bound
+            && age_ms(wall_ms, segment.newest_append_ms) >= config.min_lag_ms
     });
     let segments: Vec<Segment> = eligible.copied().collect();
-    let dirty_from = view.compacted_to.max(view.start);
+    let dirty_from = bounds.compacted_to.max(bounds.start);
     let first_dirty = segments.iter().position(|segment| segment.end > dirty_from)?;
     let dirty = total_bytes(&segments[first_dirty..]);
     let all = total_bytes(&segments);
     let dirty_ppm = (dirty * 1_000_000 / all.max(1)) as u32;
-    let overdue = age_ms(now_ms, segments[first_dirty].first_append_ms) > config.max_lag_ms;
+    let overdue = age_ms(wall_ms, segments[first_dirty].first_append_ms) > config.max_lag_ms;
     if !overdue && dirty_ppm <= config.min_dirty_ppm {
         return None;
     }
@@ -127,8 +127,9 @@ mod tests {
         bound: i64,
         now_h: i64,
     ) -> Option<Candidate> {
-        let view = LogView { start: Offset(start), compacted_to: Offset(compacted_to), bound: Offset(bound) };
-        candidate(segments.iter(), view, &config(), now_h * HOUR)
+        let bounds =
+            LogBounds { start: Offset(start), compacted_to: Offset(compacted_to), bound: Offset(bound) };
+        candidate(segments.iter(), bounds, &config(), now_h * HOUR)
     }
 
     /// Returns the number of covered segments and the start of the dirty part.

@@ -49,8 +49,8 @@ impl AbortedBatches {
 
 /// The batches that a transaction has left in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remains {
-    /// It had none when the pass began.
+pub enum RemainingBatches {
+    /// The transaction had no batch when the pass began.
     Nothing,
     /// This pass removes the last of them.
     Removed,
@@ -59,25 +59,25 @@ pub enum Remains {
 
 /// The transactions that are open at the position of a pass, which began at the first batch of the log.
 #[derive(Clone, Debug, Default)]
-pub struct Unfinished {
-    remains: BTreeMap<ProducerId, Remains>,
+pub struct OpenTransactions {
+    remaining: BTreeMap<ProducerId, RemainingBatches>,
 }
 
-impl Unfinished {
+impl OpenTransactions {
     /// Notes whether a batch of records stays in its transaction.
     pub fn note(&mut self, header: &BatchHeader, stays: bool) {
         if header.is_transactional()
             && let Some(stamp) = header.producer()
         {
-            let remains = self.remains.entry(stamp.id).or_insert(Remains::Removed);
+            let remaining = self.remaining.entry(stamp.id).or_insert(RemainingBatches::Removed);
             if stays {
-                *remains = Remains::Batches;
+                *remaining = RemainingBatches::Batches;
             }
         }
     }
 
     /// Ends a producer's transaction at its marker.
-    pub fn end(&mut self, producer: ProducerId) -> Remains {
-        self.remains.remove(&producer).unwrap_or(Remains::Nothing)
+    pub fn end(&mut self, producer: ProducerId) -> RemainingBatches {
+        self.remaining.remove(&producer).unwrap_or(RemainingBatches::Nothing)
     }
 }

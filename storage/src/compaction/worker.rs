@@ -2,7 +2,7 @@
 
 use super::error::PassError;
 use super::pass::{Pass, PassCost, PassProgress, due};
-use super::{Shared, WorkRequest};
+use super::{StoreState, WorkRequest};
 use crate::log::PartitionLog;
 use crate::worker::Worker;
 use std::cmp::Reverse;
@@ -15,22 +15,22 @@ use strandline_record::TopicPartition;
 /// The compaction worker: see [`super`].
 #[derive(Debug)]
 pub struct CompactionWorker {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     pass: Option<Pass>,
-    /// Logs for which a pass was begun or attempted since the last request to look.
+    /// Logs for which a pass was begun or attempted since the last rescan request.
     tried: BTreeSet<TopicPartition>,
-    looking: bool,
+    scanning: bool,
 }
 
 impl CompactionWorker {
-    pub fn new(shared: Arc<Shared>) -> Self {
-        CompactionWorker { shared, pass: None, tried: BTreeSet::new(), looking: false }
+    pub fn new(shared: Arc<StoreState>) -> Self {
+        CompactionWorker { shared, pass: None, tried: BTreeSet::new(), scanning: false }
     }
 
     /// Returns the log that needs compaction most: an overdue log, otherwise the log with the largest dirty share. The
-    /// search ends when no log is due, until the next request to look.
-    fn next_log(&mut self, now_ms: i64) -> Option<Arc<PartitionLog>> {
-        if !self.looking {
+    /// search ends when no log is due, until the next rescan request.
+    fn next_log(&mut self, wall_ms: i64) -> Option<Arc<PartitionLog>> {
+        if !self.scanning {
             return None;
         }
         let mut due_logs = Vec::new();
@@ -39,28 +39,28 @@ impl CompactionWorker {
                 continue;
             }
             log.restore_transactions();
-            let Some(candidate) = due(&log.lock(), now_ms) else { continue };
+            let Some(candidate) = due(&log.lock(), wall_ms) else { continue };
             due_logs.push((Reverse((candidate.overdue, candidate.dirty_ppm)), log));
         }
-        self.looking = !due_logs.is_empty();
+        self.scanning = !due_logs.is_empty();
         let (_, log) = due_logs.into_iter().min_by_key(|(urgency, log)| (*urgency, log.topic_partition()))?;
         Some(log)
     }
 
     fn work(&mut self) -> Result<(), io::Error> {
-        let WorkRequest { now_ms, budget_bytes, look } =
+        let WorkRequest { wall_ms, budget_bytes, rescan } =
             std::mem::take(&mut *self.shared.compaction.request.lock());
-        if look {
+        if rescan {
             self.tried.clear();
-            self.looking = true;
+            self.scanning = true;
         }
         let mut cost = PassCost::default();
         while cost.bytes() < budget_bytes && !self.shared.is_stopped() {
             if self.pass.is_none() {
-                let wall_ms = self.shared.time(now_ms);
-                let Some(log) = self.next_log(wall_ms) else { break };
+                let known_time_ms = self.shared.time(wall_ms);
+                let Some(log) = self.next_log(known_time_ms) else { break };
                 self.tried.insert(log.topic_partition());
-                match Pass::begin(&log, wall_ms) {
+                match Pass::begin(&log, known_time_ms) {
                     Ok(pass) => self.pass = pass,
                     Err(reason) => self.note_abandoned(&log, reason)?,
                 }
@@ -71,23 +71,23 @@ impl CompactionWorker {
                 Ok(PassProgress::Complete) => {
                     let mut stats = self.shared.compaction.stats.lock();
                     stats.passes += 1;
-                    stats.last_pass_ms = Some(now_ms);
+                    stats.last_pass_ms = Some(wall_ms);
                     // The log may need another pass, because a pass ends where its map is full.
                     self.tried.remove(&pass.log().topic_partition());
                 }
                 Err(reason) => {
                     let log = pass.log().clone();
                     pass.abandon();
-                    // A request to look may have come during the pass. The other logs get their turns first.
+                    // A rescan request may have come during the pass. The other logs get their turns first.
                     self.tried.insert(log.topic_partition());
                     self.note_abandoned(&log, reason)?;
                 }
             }
         }
         {
-            // A new request to look, made since this run began, must keep the worker busy.
+            // A new rescan request, made since this run began, must keep the worker busy.
             let request = self.shared.compaction.request.lock();
-            let busy = self.looking || self.pass.is_some() || request.look;
+            let busy = self.scanning || self.pass.is_some() || request.rescan;
             self.shared.compaction.busy.store(busy, Ordering::Release);
         }
         let mut stats = self.shared.compaction.stats.lock();

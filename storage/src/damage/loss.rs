@@ -22,10 +22,10 @@
 
 use super::rewrite::Rewrite;
 use super::source_decisions::{SourceDecision, SourceDecisions};
-use super::{Boundary, Hole, Piece, View, joined};
+use super::{Boundary, DamagedRange, LogSnapshot, SegmentPart, joined};
 use crate::checkpoint::{self, Kind};
 use crate::error::RepairError;
-use crate::log::{AppendState, PartitionLog, StorageFault, build_loaded};
+use crate::log::{AppendState, PartitionLog, StorageFault, build_append_state};
 use crate::producers::Producers;
 use crate::segment::Segment;
 use std::collections::BTreeMap;
@@ -69,15 +69,15 @@ pub(super) fn filler_like(filler: &BatchHeader, offsets: Range<Offset>) -> Vec<u
 }
 
 /// Returns the fillers for lost offsets: one for each leader epoch.
-pub(super) fn fillers(view: &View, mut offsets: Range<Offset>) -> impl Iterator<Item = Vec<u8>> {
+pub(super) fn fillers(snapshot: &LogSnapshot, mut offsets: Range<Offset>) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
         if offsets.is_empty() {
             return None;
         }
         let base = offsets.start;
-        let epoch = view.epochs.at(base.max(view.start)).unwrap_or_default();
+        let epoch = snapshot.epochs.at(base.max(snapshot.start)).unwrap_or_default();
         let widest = Offset(base.get().saturating_add(i32::MAX.into())).min(offsets.end);
-        offsets.start = view.epochs.start_above(epoch).map_or(widest, |next| next.min(widest));
+        offsets.start = snapshot.epochs.start_above(epoch).map_or(widest, |next| next.min(widest));
         let mut filler = filler_batch(base, offsets.start.plus(-1), epoch).to_vec();
         write_max_timestamp(&mut filler, FILLER_TIMESTAMP);
         Some(filler)
@@ -93,7 +93,7 @@ fn replacement_marker(before: &Producers, producer: ProducerId, outcome: Transac
 
 /// The transactions that must end in a lost range.
 #[derive(Default)]
-struct Endings {
+struct TransactionEndings {
     /// Aborts first.
     markers: Vec<Marker>,
     /// See [`AcceptedLoss::aborted`].
@@ -115,15 +115,15 @@ impl PartitionLog {
     /// Checks that no later repair can bring back batches whose marker was in `offsets`. They would join their producer's
     /// next transaction.
     fn check_order_of_loss(&self, offsets: &Range<Offset>) -> Result<(), RepairError> {
-        let inner = self.lock_for_repair()?;
-        let mut holes =
-            inner.damage.after(offsets.start).iter().take_while(|it| it.from.offset < offsets.end);
-        if !holes.any(|hole| hole.may_hold_marker) {
+        let state = self.lock_for_repair()?;
+        let mut ranges =
+            state.damage.after(offsets.start).iter().take_while(|it| it.from.offset < offsets.end);
+        if !ranges.any(|range| range.may_hold_marker) {
             return Ok(());
         }
-        for range in inner.damaged_ranges() {
+        for range in state.damaged_ranges() {
             let earlier = range.start..range.end.min(offsets.start);
-            if !earlier.is_empty() && inner.transactions.begin_below(earlier.end) {
+            if !earlier.is_empty() && state.transactions.begin_below(earlier.end) {
                 return Err(RepairError::Failed(format!(
                     "offsets {} to {} must be repaired or given up first, because a transaction may begin there",
                     earlier.start,
@@ -140,24 +140,24 @@ impl PartitionLog {
         offsets: Range<Offset>,
         decisions: &SourceDecisions,
     ) -> Result<AcceptedLoss, RepairError> {
-        self.examine_holes();
+        self.recheck_damaged_ranges();
         self.check_order_of_loss(&offsets)?;
         let mut accepted = AcceptedLoss::default();
         let mut from = offsets.start;
         loop {
-            let view = self.lock_for_repair()?.view(self.topic_partition());
-            from = from.max(view.start);
-            let Some(first) = view.damage.after(from).first().copied() else { break };
+            let snapshot = self.lock_for_repair()?.snapshot(self.topic_partition());
+            from = from.max(snapshot.start);
+            let Some(first) = snapshot.damage.after(from).first().copied() else { break };
             if first.from.offset.max(from) >= offsets.end {
                 break;
             }
-            let Some(segment) = view.segment_of(first.from.offset) else { break };
-            let holes = view.damage.of(&segment).to_vec();
-            let mut rewrite = Rewrite::new(self, view, vec![segment]);
-            for hole in holes {
-                let lost = hole.from.offset.max(from)..hole.to.offset.min(offsets.end);
+            let Some(segment) = snapshot.segment_of(first.from.offset) else { break };
+            let ranges = snapshot.damage.of(&segment).to_vec();
+            let mut rewrite = Rewrite::new(self, snapshot, vec![segment]);
+            for range in ranges {
+                let lost = range.from.offset.max(from)..range.to.offset.min(offsets.end);
                 if !lost.is_empty() {
-                    let aborted = rewrite.give_up(segment, &hole, lost.clone(), decisions)?;
+                    let aborted = rewrite.give_up(segment, &range, lost.clone(), decisions)?;
                     accepted.aborted.extend(aborted);
                     accepted.lost.push(lost);
                 }
@@ -184,15 +184,16 @@ impl PartitionLog {
 }
 
 impl Rewrite {
-    /// Plans markers and fillers for a part of a hole. Returns the transactions whose outcome is unknown.
+    /// Plans markers and fillers for a part of a damaged range. Returns the transactions whose outcome is unknown.
     fn give_up(
         &mut self,
         segment: Segment,
-        hole: &Hole,
+        range: &DamagedRange,
         lost: Range<Offset>,
         decisions: &SourceDecisions,
     ) -> Result<Vec<(ProducerId, Offset)>, RepairError> {
-        let Endings { mut markers, unknown, mut removed } = self.endings(segment, hole, &lost, decisions)?;
+        let TransactionEndings { mut markers, unknown, mut removed } =
+            self.endings(segment, range, &lost, decisions)?;
         let room = usize::try_from(lost.end.get() - lost.start.get()).unwrap_or(usize::MAX);
         if unknown.len() > room {
             markers.clear();
@@ -201,47 +202,52 @@ impl Rewrite {
         if !removed.is_empty() {
             self.removed.extend(removed.iter().map(|(producer, first)| (*producer, *first..lost.start)));
             let from = removed.iter().map(|(_, first)| *first).fold(self.segments[0].base, Offset::min);
-            let affected = self.view.segments.iter().filter(|it| it.end > from && it.end <= segment.end);
+            let affected = self.snapshot.segments.iter().filter(|it| it.end > from && it.end <= segment.end);
             self.segments = affected.copied().collect();
             self.changes_history = true;
         }
         let mut next = lost.start;
-        // If the offsets do not suffice for a commit marker, the lost marker was in another hole.
+        // If the offsets do not suffice for a commit marker, the lost marker was in another damaged range.
         for marker in markers.iter().take(room) {
             let mut batch = marker.to_batch(MARKER_TIMESTAMP).to_vec();
             write_base_offset(&mut batch, next);
-            write_leader_epoch(&mut batch, self.view.epochs.at(next).unwrap_or_default());
-            self.patch(hole, &batch)?;
+            write_leader_epoch(&mut batch, self.snapshot.epochs.at(next).unwrap_or_default());
+            self.patch(range, &batch)?;
             next = next.plus(1);
         }
-        for filler in fillers(&self.view, next..lost.end).collect::<Vec<_>>() {
-            self.patch(hole, &filler)?;
+        for filler in fillers(&self.snapshot, next..lost.end).collect::<Vec<_>>() {
+            self.patch(range, &filler)?;
         }
         Ok(unknown)
     }
 
-    /// Builds the state of the producers at the start of a hole.
-    pub(super) fn state_before(&self, segment: Segment, hole: &Hole) -> Result<AppendState, StorageFault> {
-        let prefix = Segment { bytes: hole.from.position, end: hole.from.offset, closed: false, ..segment };
-        let earlier = self.view.segments.iter().take_while(|earlier| earlier.base < segment.base).copied();
-        build_loaded(&self.log.shared, &self.view, &earlier.chain([prefix]).collect())
+    /// Builds the state of the producers at the start of a damaged range.
+    pub(super) fn state_before(
+        &self,
+        segment: Segment,
+        range: &DamagedRange,
+    ) -> Result<AppendState, StorageFault> {
+        let prefix = Segment { bytes: range.from.position, end: range.from.offset, closed: false, ..segment };
+        let earlier =
+            self.snapshot.segments.iter().take_while(|earlier| earlier.base < segment.base).copied();
+        build_append_state(&self.log.shared, &self.snapshot, &earlier.chain([prefix]).collect())
     }
 
     /// Decides how the transactions that are open before `lost` end: see the table in the module's head.
     fn endings(
         &self,
         segment: Segment,
-        hole: &Hole,
+        range: &DamagedRange,
         lost: &Range<Offset>,
         decisions: &SourceDecisions,
-    ) -> Result<Endings, StorageFault> {
-        let mut endings = Endings::default();
-        let may_end_any = hole.may_hold_marker || !decisions.is_empty();
-        if !may_end_any || !self.view.transactions.begin_below(lost.start) {
+    ) -> Result<TransactionEndings, StorageFault> {
+        let mut endings = TransactionEndings::default();
+        let may_end_any = range.may_hold_marker || !decisions.is_empty();
+        if !may_end_any || !self.snapshot.transactions.begin_below(lost.start) {
             return Ok(endings);
         }
-        let before = self.state_before(segment, hole)?.producers;
-        let next_markers = self.markers_after(hole, &before)?;
+        let before = self.state_before(segment, range)?.producers;
+        let next_markers = self.markers_after(range, &before)?;
         // The state after the lost range, from an index that was written before the damage.
         let after = match self.read_index(&segment) {
             Some(file) if file.end >= lost.end => file.producers,
@@ -254,7 +260,7 @@ impl Rewrite {
                 endings.markers.push(replacement_marker(&before, transaction.producer, Aborted));
             }
         }
-        let in_next_segment = match self.view.segment_of(segment.end) {
+        let in_next_segment = match self.snapshot.segment_of(segment.end) {
             Some(next) => self.read_index(&next).and_then(|file| file.producers),
             None => None,
         };
@@ -271,7 +277,7 @@ impl Rewrite {
             let stays_open = in_next_segment
                 .as_ref()
                 .is_some_and(|later| later.transactions.of(producer).open == Some(first));
-            if stays_open || !hole.may_hold_marker {
+            if stays_open || !range.may_hold_marker {
                 continue;
             }
             let next_marker = next_markers.get(&producer);
@@ -299,25 +305,27 @@ impl Rewrite {
         Ok(endings)
     }
 
-    /// Returns the first marker after a hole, and its offset, for the producers whose transactions are open before it.
+    /// Returns the first marker after a damaged range, and its offset, for the producers whose transactions are open
+    /// before it.
     fn markers_after(
         &self,
-        hole: &Hole,
+        range: &DamagedRange,
         before: &Producers,
     ) -> Result<BTreeMap<ProducerId, (Marker, Offset)>, StorageFault> {
         let open = before.transactions.open().count();
         let mut found = BTreeMap::new();
         let mut is_done = open == 0;
-        for segment in self.view.segments.iter().filter(|it| it.end >= hole.to.offset).take(SEARCHED_SEGMENTS)
+        for segment in
+            self.snapshot.segments.iter().filter(|it| it.end >= range.to.offset).take(SEARCHED_SEGMENTS)
         {
-            let from = if segment.number == hole.number { hole.to } else { Boundary::start_of(segment) };
-            self.view.walk(&self.log.shared, *segment).run(from, |piece| {
+            let from = if segment.number == range.number { range.to } else { Boundary::start_of(segment) };
+            self.snapshot.walk(&self.log.shared, *segment).run(from, |part| {
                 if is_done {
                     return ControlFlow::Break(());
                 }
-                match piece {
-                    Piece::Hole(later) => is_done = later.may_hold_marker,
-                    Piece::Batch(header, batch) => {
+                match part {
+                    SegmentPart::Damaged(later) => is_done = later.may_hold_marker,
+                    SegmentPart::Batch(header, batch) => {
                         if let Some(marker) = Marker::from_batch(batch)
                             && before.transactions.of(marker.producer).open.is_some()
                         {

@@ -8,14 +8,15 @@
 //!    counts of a few following batches with correct checksums are added until they agree with one.
 //! 3. Intact batches lead to it over more bytes than one batch may have, so they are not all inside a record.
 //!
-//! Otherwise the hole extends to the next boundary that is known: an entry of the index, or the end of the segment.
+//! Otherwise the damaged range extends to the next boundary that is known: an entry of the index, or the end of the
+//! segment.
 //!
 //! A wrong base offset counts as a destroyed header if the batch before it has a wrong length, magic byte or count of
 //! offsets, or if both batches together exceed `max.message.bytes`. So does the third in a row, and one whose batch
-//! fails its checksum. A hole may thus include intact batches. A repair of its first batch shows where the next one
-//! begins, and gets them back.
+//! fails its checksum. A damaged range may thus include intact batches. A repair of its first batch shows where the
+//! next one begins, and gets them back.
 
-use super::{Boundary, Hole, View};
+use super::{Boundary, DamagedRange, LogSnapshot};
 use crate::disk::{BLOCK, DiskFile, is_device_error};
 use crate::segment::Scanner;
 use std::io;
@@ -81,47 +82,47 @@ fn is_single_record(bytes: &[u8]) -> bool {
     !header.is_control() && header.count() == 1 && !is_stamped_as_marker && header.max_timestamp() > 0
 }
 
-/// The end of a hole, as its headers prove it.
-enum End {
+/// The end of a damaged range, as its headers prove it.
+enum DamageEnd {
     OneBatch(Boundary),
     /// Any of them may be a marker.
     SeveralBatches(Boundary),
 }
 
-/// A search in `hole`, which begins with a damaged batch and ends at a known boundary.
-pub(super) struct Search<'a> {
+/// A search in `range`, which begins with a damaged batch and ends at a known boundary.
+pub(super) struct BoundarySearch<'a> {
     pub file: &'a dyn DiskFile,
-    pub view: &'a View,
-    pub hole: Hole,
+    pub snapshot: &'a LogSnapshot,
+    pub range: DamagedRange,
 }
 
-impl Search<'_> {
-    /// Returns the hole up to the first boundary for which there is evidence.
-    pub fn narrow(&self) -> io::Result<Hole> {
-        let hole = self.hole;
-        let in_file = self.file.len()?.saturating_sub(hole.from.position);
-        let len = hole.bytes().min(in_file).min(self.batch_bytes_max() + HEADER_BYTES as u64);
-        let mut bytes = read_remains(self.file, hole.from.position, len)?;
+impl BoundarySearch<'_> {
+    /// Returns the damaged range up to the first boundary for which there is evidence.
+    pub fn narrow(&self) -> io::Result<DamagedRange> {
+        let range = self.range;
+        let in_file = self.file.len()?.saturating_sub(range.from.position);
+        let len = range.bytes().min(in_file).min(self.batch_bytes_max() + HEADER_BYTES as u64);
+        let mut bytes = read_remains(self.file, range.from.position, len)?;
         let to = match self.end_by_headers(&mut bytes) {
-            Some(End::OneBatch(to)) => to,
-            Some(End::SeveralBatches(to)) => return Ok(Hole { to, ..hole }),
-            None => return Ok(Hole { to: self.end_of_long_run()?.unwrap_or(hole.to), ..hole }),
+            Some(DamageEnd::OneBatch(to)) => to,
+            Some(DamageEnd::SeveralBatches(to)) => return Ok(DamagedRange { to, ..range }),
+            None => return Ok(DamagedRange { to: self.end_of_long_run()?.unwrap_or(range.to), ..range }),
         };
-        let has_marker_size = to.offset == hole.from.offset.plus(1)
-            && MARKER_BYTES.contains(&(to.position - hole.from.position));
-        Ok(Hole { to, may_hold_marker: has_marker_size && !is_single_record(&bytes), ..hole })
+        let has_marker_size = to.offset == range.from.offset.plus(1)
+            && MARKER_BYTES.contains(&(to.position - range.from.position));
+        Ok(DamagedRange { to, may_hold_marker: has_marker_size && !is_single_record(&bytes), ..range })
     }
 
     fn batch_bytes_max(&self) -> u64 {
-        (self.view.max_message_bytes as u64).clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end())
+        (self.snapshot.max_message_bytes as u64).clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end())
     }
 
     /// Returns the end of the damage at the start of `bytes`, if the headers prove it.
-    fn end_by_headers(&self, bytes: &mut [u8]) -> Option<End> {
+    fn end_by_headers(&self, bytes: &mut [u8]) -> Option<DamageEnd> {
         let length = u32_at(bytes, LENGTH_AT)?;
         let crc = u32_at(bytes, CRC_AT)?;
         let delta = u32_at(bytes, DELTA_AT)?;
-        let base = self.hole.from.offset.get();
+        let base = self.range.from.offset.get();
         let next = Offset(base.checked_add(i64::from(delta) + 1)?);
         let mut candidates = Vec::new();
         for size in HEADER_BYTES..=bytes.len() {
@@ -137,7 +138,7 @@ impl Search<'_> {
         // The last match counts, because a producer can give a prefix of its batch the checksum of the whole.
         for (size, end) in candidates.into_iter().rev() {
             if crc32c(&bytes[CHECKED_FROM..size]) == crc {
-                return Some(End::OneBatch(end));
+                return Some(DamageEnd::OneBatch(end));
             }
         }
         let size = LENGTH_PREFIX_BYTES + length as usize;
@@ -145,9 +146,9 @@ impl Search<'_> {
             return None;
         }
         if let Some(end) = self.end_by_length(bytes, size, next, crc) {
-            return Some(End::OneBatch(end));
+            return Some(DamageEnd::OneBatch(end));
         }
-        self.end_of_wrong_base_offsets(bytes, size, next).map(End::SeveralBatches)
+        self.end_of_wrong_base_offsets(bytes, size, next).map(DamageEnd::SeveralBatches)
     }
 
     /// Returns the boundary after `size` bytes, if it has the offset `next` or the checksum confirms another one.
@@ -156,7 +157,7 @@ impl Search<'_> {
         if end.offset == next {
             return Some(end);
         }
-        let delta = i32::try_from(end.offset.get() - self.hole.from.offset.get() - 1).ok()?;
+        let delta = i32::try_from(end.offset.get() - self.range.from.offset.get() - 1).ok()?;
         bytes[DELTA_AT..DELTA_AT + 4].copy_from_slice(&delta.to_be_bytes());
         if crc32c(bytes.get(CHECKED_FROM..size)?) == crc { Some(end) } else { None }
     }
@@ -182,9 +183,9 @@ impl Search<'_> {
         None
     }
 
-    /// Returns the boundary that seems to lie `size` bytes into the hole.
+    /// Returns the boundary that seems to lie `size` bytes into the damaged range.
     fn boundary(&self, bytes: &[u8], size: usize) -> Option<Boundary> {
-        let Hole { from, to, .. } = self.hole;
+        let DamagedRange { from, to, .. } = self.range;
         let position = from.position + size as u64;
         if position == to.position {
             return Some(to);
@@ -194,13 +195,13 @@ impl Search<'_> {
         if found.is_between(from, to) { Some(found) } else { None }
     }
 
-    /// Returns the first place in `bytes`, which were read at `start`, that looks like the header of a batch in the
-    /// hole.
+    /// Returns the first position in `bytes`, which were read at `start`, that looks like the header of a batch in the
+    /// damaged range.
     fn first_candidate(&self, bytes: &[u8], start: u64) -> Option<Boundary> {
         for (position, window) in (start..).zip(bytes.windows(HEADER_BYTES)) {
             let Ok(header) = BatchHeader::parse(window) else { continue };
             let found = Boundary { offset: header.base_offset(), position };
-            if self.view.has_epoch_of(&header) && found.is_between(self.hole.from, self.hole.to) {
+            if self.snapshot.has_epoch_of(&header) && found.is_between(self.range.from, self.range.to) {
                 return Some(found);
             }
         }
@@ -209,7 +210,7 @@ impl Search<'_> {
 
     /// Returns the end of the first run of intact batches that is too long for a record.
     fn end_of_long_run(&self) -> io::Result<Option<Boundary>> {
-        let Hole { from, to, .. } = self.hole;
+        let DamagedRange { from, to, .. } = self.range;
         let last = to.position.min(self.file.len()?).saturating_sub(self.batch_bytes_max());
         let mut position = from.position + 1;
         let mut candidates = 0;

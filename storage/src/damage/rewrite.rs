@@ -1,4 +1,4 @@
-//! Replaces segments by new files with their intact batches, and with other batches in the place of holes.
+//! Replaces segments by new files with their intact batches, and with other batches in the place of damaged ranges.
 //!
 //! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and is
 //! durable with the next checkpoint, which also covers every journal entry that names the old file. A crash before that
@@ -6,18 +6,18 @@
 
 use super::loss::fillers;
 use super::resync::read_remains;
-use super::{Boundary, Damage, Hole, Piece, View};
+use super::{Boundary, Damage, DamagedRange, LogSnapshot, SegmentPart};
 use crate::checkpoint::orphaned_dir;
 use crate::disk::{DiskFile, OpenMode};
 use crate::error::RepairError;
 use crate::files::check_kept;
 use crate::index::{self, IndexFile, SparseIndex};
 use crate::log::{
-    Health, Inner, PartitionLog, StorageFault, index_path, open_segment, segment_path, store_index,
+    LogState, LogStatus, PartitionLog, StorageFault, index_path, open_segment, segment_path, store_index,
 };
 use crate::reclaim;
 use crate::segment::{LOGS, Scanner, Segment, log_dir, log_dir_name, segment_name};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::io::{self, IoSlice};
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// A file that the log does not list. It is removed when this is dropped, or else by the next start.
 #[derive(Debug)]
-struct Draft {
+struct DraftSegment {
     log: Arc<PartitionLog>,
     segment: Segment,
     /// `None` once it is synced.
@@ -38,8 +38,8 @@ struct Draft {
     is_listed: bool,
 }
 
-impl Draft {
-    fn create(log: &Arc<PartitionLog>, like: Segment) -> Result<Draft, RepairError> {
+impl DraftSegment {
+    fn create(log: &Arc<PartitionLog>, like: Segment) -> Result<DraftSegment, RepairError> {
         let shared = &log.shared;
         let tp = log.topic_partition();
         let _directories = shared.directories.lock();
@@ -49,7 +49,7 @@ impl Draft {
         }
         let segment = Segment { number, bytes: 0, end: like.base, max_timestamp: -1, closed: true, ..like };
         let file = Some(shared.disk.open(&segment_path(shared, tp, &segment), OpenMode::CreateNew)?);
-        Ok(Draft { log: log.clone(), segment, file, buffer: Vec::new(), is_listed: false })
+        Ok(DraftSegment { log: log.clone(), segment, file, buffer: Vec::new(), is_listed: false })
     }
 
     fn file(&self) -> &dyn DiskFile {
@@ -85,7 +85,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for DraftSegment {
     fn drop(&mut self) {
         let shared = &self.log.shared;
         let tp = self.log.topic_partition();
@@ -97,11 +97,11 @@ impl Drop for Draft {
     }
 }
 
-fn check_room(shared: &Shared, bytes: u64) -> Result<(), RepairError> {
+fn check_room(shared: &StoreState, bytes: u64) -> Result<(), RepairError> {
     if reclaim::make_room(shared, bytes)? { Ok(()) } else { Err(RepairError::StorageFull) }
 }
 
-/// Consecutive batches for one hole, with their positions in the file of a [`Rewrite`].
+/// Consecutive batches for one damaged range, with their positions in the file of a [`Rewrite`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patch {
     pub from: Boundary,
@@ -118,7 +118,7 @@ impl Patch {
 #[derive(Debug)]
 pub(super) struct Rewrite {
     pub log: Arc<PartitionLog>,
-    pub view: View,
+    pub snapshot: LogSnapshot,
     /// Closed and adjacent.
     pub segments: Vec<Segment>,
     /// In the order of their offsets.
@@ -132,12 +132,12 @@ pub(super) struct Rewrite {
     /// No record below this offset supersedes one of the new batches.
     pub compacted_to: Offset,
     /// The file with the batches of the patches.
-    spool: Option<Draft>,
+    spool: Option<DraftSegment>,
 }
 
 /// A new segment.
 struct Output {
-    draft: Draft,
+    draft: DraftSegment,
     index: SparseIndex,
     damage: Damage,
     first_transactional: Option<Offset>,
@@ -162,36 +162,40 @@ impl Output {
         self.draft.write(batch)
     }
 
-    fn put_fillers(&mut self, view: &View, offsets: Range<Offset>) -> Result<(), RepairError> {
-        for filler in fillers(view, offsets) {
+    fn put_fillers(&mut self, snapshot: &LogSnapshot, offsets: Range<Offset>) -> Result<(), RepairError> {
+        for filler in fillers(snapshot, offsets) {
             self.put(&filler)?;
         }
         Ok(())
     }
 
-    /// Copies a hole with its damaged bytes, or with zeros if there is no old file.
-    fn put_hole(&mut self, old: Option<&dyn DiskFile>, hole: Hole) -> Result<(), RepairError> {
+    /// Copies a damaged range with its bytes, or with zeros if there is no old file.
+    fn put_damaged_range(
+        &mut self,
+        old: Option<&dyn DiskFile>,
+        range: DamagedRange,
+    ) -> Result<(), RepairError> {
         let from = self.end();
-        for position in (hole.from.position..hole.to.position).step_by(BUFFER_BYTES) {
-            let len = (hole.to.position - position).min(BUFFER_BYTES as u64);
+        for position in (range.from.position..range.to.position).step_by(BUFFER_BYTES) {
+            let len = (range.to.position - position).min(BUFFER_BYTES as u64);
             let bytes = match old {
                 Some(old) => read_remains(old, position, len)?,
                 None => vec![0; len as usize],
             };
             self.draft.write(&bytes)?;
         }
-        self.draft.segment.end = hole.to.offset;
+        self.draft.segment.end = range.to.offset;
         self.index.skip_to(self.draft.segment.bytes);
-        self.damage.add(Hole { number: self.draft.segment.number, from, to: self.end(), ..hole });
+        self.damage.add(DamagedRange { number: self.draft.segment.number, from, to: self.end(), ..range });
         Ok(())
     }
 }
 
 impl Rewrite {
-    pub fn new(log: &Arc<PartitionLog>, view: View, segments: Vec<Segment>) -> Self {
+    pub fn new(log: &Arc<PartitionLog>, snapshot: LogSnapshot, segments: Vec<Segment>) -> Self {
         Rewrite {
             log: log.clone(),
-            view,
+            snapshot,
             segments,
             patches: Vec::new(),
             removed: Vec::new(),
@@ -202,12 +206,12 @@ impl Rewrite {
         }
     }
 
-    /// Adds an intact batch that lies in `hole`, after all that were added before.
-    pub fn patch(&mut self, hole: &Hole, batch: &[u8]) -> Result<(), RepairError> {
+    /// Adds an intact batch that lies in `range`, after all that were added before.
+    pub fn patch(&mut self, range: &DamagedRange, batch: &[u8]) -> Result<(), RepairError> {
         let header = BatchHeader::parse(batch).expect("it was checked, or built, just before");
         let offsets = header.base_offset()..header.next_offset();
         assert!(
-            hole.from.offset <= offsets.start && offsets.end <= hole.to.offset,
+            range.from.offset <= offsets.start && offsets.end <= range.to.offset,
             "a patch lies in its hole"
         );
         assert!(
@@ -216,20 +220,22 @@ impl Rewrite {
         );
         let spool = match &mut self.spool {
             Some(spool) => spool,
-            None => self.spool.insert(Draft::create(&self.log, self.segments[0])?),
+            None => self.spool.insert(DraftSegment::create(&self.log, self.segments[0])?),
         };
         let from = Boundary { offset: header.base_offset(), position: spool.segment.bytes };
         spool.write(batch)?;
         match self.patches.last_mut() {
-            Some(last) if last.to == from && from.offset != hole.from.offset => last.to = from.after(&header),
+            Some(last) if last.to == from && from.offset != range.from.offset => {
+                last.to = from.after(&header)
+            }
             _ => self.patches.push(Patch { from, to: from.after(&header) }),
         }
         Ok(())
     }
 
-    pub fn patches_of(&self, hole: &Hole) -> &[Patch] {
+    pub fn patches_of(&self, range: &DamagedRange) -> &[Patch] {
         let at = |offset| self.patches.partition_point(|patch| patch.from.offset < offset);
-        &self.patches[at(hole.from.offset)..at(hole.to.offset)]
+        &self.patches[at(range.from.offset)..at(range.to.offset)]
     }
 
     /// Writes the new segments, and puts all of them into the log or none. With `keeps_old`, returns the directory that has
@@ -252,7 +258,7 @@ impl Rewrite {
     /// Makes the names of the new files durable.
     fn sync_directories(&self) -> Result<(), RepairError> {
         let shared = &self.log.shared;
-        for dir in [log_dir(&shared.root, self.view.tp), shared.root.join(LOGS)] {
+        for dir in [log_dir(&shared.root, self.snapshot.tp), shared.root.join(LOGS)] {
             match shared.disk.sync_dir(&dir) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(RepairError::Changed),
                 synced => self.log.check_sync(synced)?,
@@ -268,14 +274,14 @@ impl Rewrite {
             "a file is synced before the log lists it"
         );
         let shared = &self.log.shared;
-        let tp = self.view.tp;
-        let mut inner = self.log.lock_for_repair()?;
-        if inner.truncations != self.view.truncations {
+        let tp = self.snapshot.tp;
+        let mut state = self.log.lock_for_repair()?;
+        if state.truncations != self.snapshot.truncations {
             return Err(RepairError::Changed);
         }
         let mut listed = Vec::new();
         for old in &self.segments {
-            match inner.segment_of(old.base) {
+            match state.segment_of(old.base) {
                 Some(segment) if segment.number == old.number => listed.push(segment),
                 _ => return Err(RepairError::Changed),
             }
@@ -283,51 +289,51 @@ impl Rewrite {
         let from = listed[0].base;
         // A replica that has copied only compacted batches may see its first transaction here.
         let first = outputs.iter().find_map(|new| new.first_transactional);
-        let has_earlier = first.is_some_and(|first| !inner.transactions.begin_below(first.plus(1)));
+        let has_earlier = first.is_some_and(|first| !state.transactions.begin_below(first.plus(1)));
         if has_earlier {
-            inner.transactions.first = first;
+            state.transactions.first = first;
         }
         if self.changes_history || has_earlier {
-            inner.compacted_to = inner.compacted_to.min(from.max(self.compacted_to));
-            inner.forget_transactions(shared, tp, from)?;
+            state.compacted_to = state.compacted_to.min(from.max(self.compacted_to));
+            state.forget_transactions(shared, tp, from)?;
         }
         for (old, new) in listed.into_iter().zip(outputs) {
             let Segment { number, bytes, max_timestamp, .. } = new.draft.segment;
             let segment = Segment { number, bytes, max_timestamp, ..old };
-            new.draft.is_listed = inner.replace_segments(shared, tp, &[old], segment);
+            new.draft.is_listed = state.replace_segments(shared, tp, &[old], segment);
             assert!(new.draft.is_listed, "the old segment was just found");
-            for hole in &new.damage.holes {
-                inner.damage.add(*hole);
+            for range in &new.damage.ranges {
+                state.damage.add(*range);
             }
-            inner.damage.lost_to = inner.damage.lost_to.max(new.damage.lost_to);
-            inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to.min(old.end));
+            state.damage.lost_to = state.damage.lost_to.max(new.damage.lost_to);
+            state.damage.purged_to = state.damage.purged_to.max(self.purged_to.min(old.end));
         }
-        inner.forget_incomplete_state(shared, tp, from);
-        inner.cache.gap = Default::default();
-        inner.check_invariants();
-        self.log.publish_transactions(&inner);
-        self.log.update_suspects(&inner);
+        state.forget_incomplete_state(shared, tp, from);
+        state.cache.gap = Default::default();
+        state.check_invariants();
+        self.log.publish_transactions(&state);
+        self.log.update_suspects(&state);
         shared.request_checkpoint();
         Ok(())
     }
 
     pub fn read_index(&self, segment: &Segment) -> Option<IndexFile> {
         let shared = &self.log.shared;
-        index::read(&*shared.disk, &index_path(shared, self.view.tp, segment), segment)
+        index::read(&*shared.disk, &index_path(shared, self.snapshot.tp, segment), segment)
     }
 
     /// Writes and syncs the replacement of one segment.
     fn write(&self, old: &Segment) -> Result<Output, RepairError> {
         let shared = &self.log.shared;
-        let tp = self.view.tp;
-        let index = SparseIndex::new(old.base, self.view.index_interval_bytes);
-        let draft = Draft::create(&self.log, *old)?;
+        let tp = self.snapshot.tp;
+        let index = SparseIndex::new(old.base, self.snapshot.index_interval_bytes);
+        let draft = DraftSegment::create(&self.log, *old)?;
         let mut output = Output { draft, index, damage: Damage::default(), first_transactional: None };
         let mut written = Ok(());
-        let walked = self.view.walk(shared, *old).run(Boundary::start_of(old), |piece| {
-            written = match piece {
-                Piece::Batch(header, batch) => self.keep(&mut output, header, batch),
-                Piece::Hole(hole) => self.fill(&mut output, old, hole),
+        let walked = self.snapshot.walk(shared, *old).run(Boundary::start_of(old), |part| {
+            written = match part {
+                SegmentPart::Batch(header, batch) => self.keep(&mut output, header, batch),
+                SegmentPart::Damaged(range) => self.fill(&mut output, old, range),
             };
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
@@ -338,11 +344,11 @@ impl Rewrite {
         walked?;
         let new = &mut output.draft.segment;
         assert_eq!(new.end, old.end, "a new segment covers the offsets of the old one");
-        if !output.damage.holes.is_empty() {
+        if !output.damage.ranges.is_empty() {
             new.max_timestamp = new.max_timestamp.max(old.max_timestamp);
         }
         output.draft.sync()?;
-        let is_outdated = match self.view.transactions.first {
+        let is_outdated = match self.snapshot.transactions.first {
             Some(first) => self.changes_history || output.first_transactional.is_some_and(|new| new < first),
             None => output.first_transactional.is_some(),
         };
@@ -362,24 +368,31 @@ impl Rewrite {
             && let Some(stamp) = header.producer()
             && self.removed.iter().any(|(id, offsets)| *id == stamp.id && offsets.contains(&base))
         {
-            return output.put_fillers(&self.view, base..header.next_offset());
+            return output.put_fillers(&self.snapshot, base..header.next_offset());
         }
         output.put(batch)
     }
 
-    /// Writes the patches of a hole, and the old bytes between them. A patch is assumed to have the size of the
-    /// batches that it replaces, so it shows where the next batch begins in the old file.
-    fn fill(&self, output: &mut Output, old: &Segment, hole: Hole) -> Result<(), RepairError> {
-        let mut position = hole.from.position;
-        for patch in self.patches_of(&hole) {
-            let is_last = patch.to.offset == hole.to.offset;
-            let end = if is_last { hole.to.position.saturating_sub(patch.bytes()) } else { hole.to.position };
-            self.salvage(output, old, hole, position, Boundary { offset: patch.from.offset, position: end })?;
+    /// Writes the patches of a damaged range, and the old bytes between them. A patch is assumed to have the size of
+    /// the batches that it replaces, so it shows where the next batch begins in the old file.
+    fn fill(&self, output: &mut Output, old: &Segment, range: DamagedRange) -> Result<(), RepairError> {
+        let mut position = range.from.position;
+        for patch in self.patches_of(&range) {
+            let is_last = patch.to.offset == range.to.offset;
+            let end =
+                if is_last { range.to.position.saturating_sub(patch.bytes()) } else { range.to.position };
+            self.salvage(
+                output,
+                old,
+                range,
+                position,
+                Boundary { offset: patch.from.offset, position: end },
+            )?;
             self.copy_patch(output, patch)?;
             // After a gap the position in the old file is unknown, and all remaining bytes were copied into the gap.
-            position = if patch.from.offset == hole.from.offset { position + patch.bytes() } else { end };
+            position = if patch.from.offset == range.from.offset { position + patch.bytes() } else { end };
         }
-        self.salvage(output, old, hole, position, hole.to)
+        self.salvage(output, old, range, position, range.to)
     }
 
     /// Reads the batches of a patch back from the spool, and checks them again.
@@ -389,7 +402,7 @@ impl Rewrite {
             Scanner::new(spool, patch.from.position, patch.to.position, patch.from.offset, true);
         while let Some(scanned) = scanner.next_batch()? {
             match scanned {
-                Ok((at, header)) if self.view.has_epoch_of(&header) => {
+                Ok((at, header)) if self.snapshot.has_epoch_of(&header) => {
                     output.put(scanner.batch_bytes(at, header.size_in_bytes()))?;
                 }
                 _ => return Err(RepairError::Failed("the disk has changed the fetched batches".to_owned())),
@@ -398,29 +411,29 @@ impl Rewrite {
         Ok(())
     }
 
-    /// Copies a part of a hole that no patch covers. Batches that turn out to be intact leave the hole.
+    /// Copies a part of a damaged range that no patch covers. Batches that turn out to be intact leave the range.
     fn salvage(
         &self,
         output: &mut Output,
         old: &Segment,
-        hole: Hole,
+        range: DamagedRange,
         position: u64,
         to: Boundary,
     ) -> Result<(), RepairError> {
         let from = Boundary { offset: output.end().offset, position };
-        if from.offset == to.offset || to.offset <= self.view.start {
-            return output.put_fillers(&self.view, from.offset..to.offset);
+        if from.offset == to.offset || to.offset <= self.snapshot.start {
+            return output.put_fillers(&self.snapshot, from.offset..to.offset);
         }
         if !from.precedes(to) {
-            // No bytes are left for these offsets, and a hole needs at least one.
+            // No bytes are left for these offsets, and a damaged range needs at least one.
             let to = Boundary { offset: to.offset, position: position + 1 };
-            return output.put_hole(None, Hole { from, to, ..hole });
+            return output.put_damaged_range(None, DamagedRange { from, to, ..range });
         }
-        let walk = self.view.walk(&self.log.shared, *old).through_holes();
-        walk.between::<RepairError>(from, to, |piece| {
-            match piece {
-                Piece::Batch(header, batch) => self.keep(output, header, batch)?,
-                Piece::Hole(left) => output.put_hole(walk.file(from.offset)?, left)?,
+        let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
+        walk.between::<RepairError>(from, to, |part| {
+            match part {
+                SegmentPart::Batch(header, batch) => self.keep(output, header, batch)?,
+                SegmentPart::Damaged(left) => output.put_damaged_range(walk.file(from.offset)?, left)?,
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -428,13 +441,18 @@ impl Rewrite {
     }
 }
 
-impl Inner {
+impl LogState {
     /// Drops the lists of transactions of the segments from `from` on, so that they are built again.
-    fn forget_transactions(&mut self, shared: &Shared, tp: TopicPartition, from: Offset) -> io::Result<()> {
+    fn forget_transactions(
+        &mut self,
+        shared: &StoreState,
+        tp: TopicPartition,
+        from: Offset,
+    ) -> io::Result<()> {
         if self.transactions.first.is_none() {
             return Ok(());
         }
-        self.loaded = None;
+        self.append_state = None;
         self.indexed = 0;
         for segment in self.segments.iter().filter(|segment| segment.base >= from) {
             shared.aborted.forget((tp, segment.number));
@@ -453,12 +471,12 @@ impl Inner {
 }
 
 impl PartitionLog {
-    pub(super) fn lock_for_repair(&self) -> Result<crate::lock::MutexGuard<'_, Inner>, RepairError> {
+    pub(super) fn lock_for_repair(&self) -> Result<crate::lock::MutexGuard<'_, LogState>, RepairError> {
         if self.shared.is_stopped() || self.shared.is_failed() {
             return Err(RepairError::Failed("the store has stopped writing".to_owned()));
         }
-        let inner = self.lock();
-        if inner.health == Health::Good { Ok(inner) } else { Err(RepairError::Changed) }
+        let state = self.lock();
+        if state.status == LogStatus::Open { Ok(state) } else { Err(RepairError::Changed) }
     }
 
     /// Passes on the result of a sync or a write-back. A failure ends the process.
@@ -474,17 +492,17 @@ impl PartitionLog {
     }
 
     /// Writes the segment that holds `offset` to a new file. That saves the batches of a file that is open but has lost its
-    /// name, and removes holes below the log start.
+    /// name, and removes damaged ranges below the log start.
     pub(crate) fn rewrite_segment(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
-        let mut inner = self.lock_for_repair()?;
+        let mut state = self.lock_for_repair()?;
         let tp = self.topic_partition();
-        if inner.active().is_some_and(|active| active.base <= offset) {
-            inner.close_active(&self.shared, tp);
+        if state.active().is_some_and(|active| active.base <= offset) {
+            state.close_active(&self.shared, tp);
         }
-        let view = inner.view(tp);
-        let segment = inner.segment_of(offset).ok_or(RepairError::Changed)?;
-        drop(inner);
-        Rewrite::new(self, view, vec![segment]).install(false)?;
+        let snapshot = state.snapshot(tp);
+        let segment = state.segment_of(offset).ok_or(RepairError::Changed)?;
+        drop(state);
+        Rewrite::new(self, snapshot, vec![segment]).install(false)?;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! Repair from the output of a repair or compaction that no checkpoint listed before a crash. Such a file may hold the last
-//! good copy of a batch, and the crash may have come before the hole was recorded.
+//! good copy of a batch, and the crash may have come before the damaged range was recorded.
 //!
 //! Known limitations:
 //! * Batches from which compaction or an idempotency key has removed records may have to be fetched again, and batches
@@ -11,8 +11,8 @@
 //!   already known.
 
 use super::repair::RangeRepair;
-use super::walk::Walk;
-use super::{Boundary, Hole, Piece, lacks_records};
+use super::walk::SegmentWalk;
+use super::{Boundary, DamagedRange, SegmentPart, lacks_records};
 use crate::checkpoint::set_aside;
 use crate::disk::{DiskFile, OpenMode, is_device_error};
 use crate::error::RepairError;
@@ -31,7 +31,7 @@ pub(crate) enum UnlistedFile {
 
 impl PartitionLog {
     /// Repairs the log from an unlisted file, and removes the file. If the segment is still damaged, the file moves to
-    /// `orphaned/` instead. After a failure it stays for [`examine_holes`](Self::examine_holes).
+    /// `orphaned/` instead. After a failure it stays for [`recheck_damaged_ranges`](Self::recheck_damaged_ranges).
     pub(crate) fn dispose_of_unlisted(self: &Arc<Self>, unlisted: Segment) {
         let shared = &self.shared;
         let tp = self.topic_partition();
@@ -61,54 +61,55 @@ impl PartitionLog {
     ) -> Result<UnlistedFile, RepairError> {
         let shared = &self.shared;
         let tp = self.topic_partition();
-        let view = self.lock().view(tp);
-        let Some(old) = view.segment_of(unlisted.base) else { return Ok(UnlistedFile::Obsolete) };
+        let snapshot = self.lock().snapshot(tp);
+        let Some(old) = snapshot.segment_of(unlisted.base) else { return Ok(UnlistedFile::Obsolete) };
         // A shorter file is unfinished or compacted, and not worth delaying the start.
         if old.base != unlisted.base || unlisted.bytes < old.bytes {
             return Ok(UnlistedFile::Obsolete);
         }
-        // The crash may have come before the holes were recorded.
-        let walk = view.walk(shared, old).with_unreadable_as_damage(true);
+        // The crash may have come before the damaged ranges were recorded.
+        let walk = snapshot.walk(shared, old).with_unreadable_as_damage(true);
         walk.run(Boundary::start_of(&old), |_| ControlFlow::Continue(()))?;
-        let mut inner = self.lock();
-        inner.note_findings(shared, tp, &view);
-        let holes = inner.damage.of(&old).to_vec();
-        drop(inner);
+        let mut state = self.lock();
+        state.note_findings(shared, tp, &snapshot);
+        let ranges = state.damage.of(&old).to_vec();
+        drop(state);
         let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(UnlistedFile::Obsolete) };
         let file = shared.disk.open_without_spares(&segment_path(shared, tp, unlisted), OpenMode::Read)?;
-        let walk = view
+        let walk = snapshot
             .walk(shared, old)
-            .through_holes()
+            .through_damaged_ranges()
             .with_unreadable_as_damage(false)
             .in_file(Some(file.clone()));
-        let offered = offer_batches(&mut repair, &holes, &*file, &walk);
+        let offered = offer_batches(&mut repair, &ranges, &*file, &walk);
         // The batches before a failed read are installed too.
         repair.finish()?;
         offered?;
-        let has_holes = self.damaged_ranges().iter().any(|left| left.start < old.end && old.base < left.end);
-        Ok(if has_holes { UnlistedFile::MayBeNeeded } else { UnlistedFile::Obsolete })
+        let is_still_damaged =
+            self.damaged_ranges().iter().any(|left| left.start < old.end && old.base < left.end);
+        Ok(if is_still_damaged { UnlistedFile::MayBeNeeded } else { UnlistedFile::Obsolete })
     }
 }
 
-/// Passes the intact batches that `file` has in the place of `holes` to the repair. `walk` reads the same file.
+/// Passes the intact batches that `file` has in the place of `ranges` to the repair. `walk` reads the same file.
 fn offer_batches(
     repair: &mut RangeRepair,
-    holes: &[Hole],
+    ranges: &[DamagedRange],
     file: &dyn DiskFile,
-    walk: &Walk<'_>,
+    walk: &SegmentWalk<'_>,
 ) -> Result<(), RepairError> {
-    for hole in holes {
-        // After a truncation, the end of a hole has no exact position, which a walk needs.
-        let mut from = hole.from;
-        let mut scanner = Scanner::new(file, from.position, hole.to.position, from.offset, true);
-        while from.precedes(hole.to)
+    for range in ranges {
+        // After a truncation, the end of a damaged range has no exact position, which a walk needs.
+        let mut from = range.from;
+        let mut scanner = Scanner::new(file, from.position, range.to.position, from.offset, true);
+        while from.precedes(range.to)
             && let Some(Ok((at, header))) = scanner.next_batch()?
         {
             offer(repair, &header, scanner.batch_bytes(at, header.size_in_bytes()))?;
             from = from.after(&header);
         }
-        walk.between::<RepairError>(from, hole.to, |piece| {
-            if let Piece::Batch(header, batch) = piece {
+        walk.between::<RepairError>(from, range.to, |part| {
+            if let SegmentPart::Batch(header, batch) = part {
                 offer(repair, header, batch)?;
             }
             Ok(ControlFlow::Continue(()))

@@ -1,13 +1,13 @@
-//! Reads a segment batch by batch, skipping known holes and measuring new ones. Takes no lock.
+//! Reads a segment batch by batch, skipping known damaged ranges and measuring new ones. Takes no lock.
 
-use super::resync::Search;
-use super::{Boundary, Damage, Hole};
+use super::resync::BoundarySearch;
+use super::{Boundary, Damage, DamagedRange};
 use crate::disk::{DiskFile, is_device_error};
 use crate::epochs::EpochCache;
 use crate::index::{self, SparseIndex};
-use crate::log::{Inner, StorageFault, TransactionBounds, index_path, open_segment, read_fault};
+use crate::log::{LogState, StorageFault, TransactionBounds, index_path, open_segment, read_fault};
 use crate::segment::{Scanner, Segment};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -18,9 +18,10 @@ use strandline_record::{BatchHeader, Offset, TopicPartition};
 /// Intact bytes that are read after a suspect batch. A read may report damage a batch too early.
 const EXAMINED_BYTES: u64 = 1 << 20;
 
-/// A snapshot of a log, for reading without its lock. [`Inner::note_findings`] adds the newly found holes to the log.
+/// A snapshot of a log, for reading without its lock. [`LogState::note_findings`] adds the newly found damaged ranges
+/// to the log.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct LogSnapshot {
     pub tp: TopicPartition,
     pub segments: VecDeque<Segment>,
     pub epochs: EpochCache,
@@ -33,22 +34,27 @@ pub(crate) struct View {
     pub index_interval_bytes: u32,
     pub max_message_bytes: usize,
     active_index: Option<Arc<SparseIndex>>,
-    /// The holes that walks over this view have found.
+    /// The damaged ranges that walks over this snapshot have found.
     found: RefCell<Damage>,
 }
 
-impl Inner {
-    pub fn view(&self, tp: TopicPartition) -> View {
-        self.partial_view(tp, self.segments.clone(), true)
+impl LogState {
+    pub fn snapshot(&self, tp: TopicPartition) -> LogSnapshot {
+        self.partial_snapshot(tp, self.segments.clone(), true)
     }
 
-    /// A view that serves only for walks over `segments`. Without the active segment's index, they use its file.
-    pub fn partial_view(&self, tp: TopicPartition, segments: VecDeque<Segment>, with_index: bool) -> View {
-        let active_index = match &self.loaded {
-            Some(loaded) if with_index => Some(Arc::new(loaded.index.clone())),
+    /// A snapshot that serves only for walks over `segments`. Without the active segment's index, they use its file.
+    pub fn partial_snapshot(
+        &self,
+        tp: TopicPartition,
+        segments: VecDeque<Segment>,
+        with_index: bool,
+    ) -> LogSnapshot {
+        let active_index = match &self.append_state {
+            Some(append_state) if with_index => Some(Arc::new(append_state.index.clone())),
             _ => None,
         };
-        View {
+        LogSnapshot {
             tp,
             segments,
             epochs: self.epochs.clone(),
@@ -66,13 +72,13 @@ impl Inner {
     }
 }
 
-impl View {
+impl LogSnapshot {
     pub fn segment_of(&self, offset: Offset) -> Option<Segment> {
         self.segments.get(self.segments.partition_point(|segment| segment.end <= offset)).copied()
     }
 
-    pub fn take_found(&self) -> Vec<Hole> {
-        self.found.take().holes
+    pub fn take_found(&self) -> Vec<DamagedRange> {
+        self.found.take().ranges
     }
 
     /// Whether a batch has the log's leader epoch, which is outside its checksum. Epochs below the log start are no longer
@@ -82,22 +88,22 @@ impl View {
             || self.epochs.at(header.base_offset().max(self.start)) == Some(header.leader_epoch())
     }
 
-    pub fn walk<'a>(&'a self, shared: &'a Shared, segment: Segment) -> Walk<'a> {
-        Walk {
+    pub fn walk<'a>(&'a self, shared: &'a StoreState, segment: Segment) -> SegmentWalk<'a> {
+        SegmentWalk {
             shared,
-            view: self,
+            snapshot: self,
             segment,
-            holes: self.damage.of(&segment),
+            ranges: self.damage.of(&segment),
             unreadable_is_damage: false,
             file: OnceCell::new(),
             index: OnceCell::new(),
         }
     }
 
-    /// Reads the batch that holds `suspect` and some after it, to find their holes.
+    /// Reads the batch that holds `suspect` and some after it, to find their damaged ranges.
     pub fn examine(
         &self,
-        shared: &Shared,
+        shared: &StoreState,
         suspect: Offset,
         unreadable_is_damage: bool,
     ) -> Result<(), StorageFault> {
@@ -106,8 +112,8 @@ impl View {
         let from = walk.before(suspect);
         walk.bypass_cache(from, 2 * EXAMINED_BYTES);
         let mut read = 0;
-        walk.run(from, |piece| {
-            if let Piece::Batch(header, bytes) = piece
+        walk.run(from, |part| {
+            if let SegmentPart::Batch(header, bytes) = part
                 && header.base_offset() > suspect
             {
                 read += bytes.len() as u64;
@@ -118,19 +124,19 @@ impl View {
     }
 }
 
-/// A part of a segment.
-pub(crate) enum Piece<'a> {
+/// A part of a segment, as a [`SegmentWalk`] yields it.
+pub(crate) enum SegmentPart<'a> {
     Batch(&'a BatchHeader, &'a [u8]),
-    Hole(Hole),
+    Damaged(DamagedRange),
 }
 
 /// A reader of one segment.
-pub(crate) struct Walk<'a> {
-    shared: &'a Shared,
-    view: &'a View,
+pub(crate) struct SegmentWalk<'a> {
+    shared: &'a StoreState,
+    snapshot: &'a LogSnapshot,
     segment: Segment,
-    /// The known holes, which are skipped without reading them.
-    holes: &'a [Hole],
+    /// The known damaged ranges, which are skipped without reading them.
+    ranges: &'a [DamagedRange],
     /// Bytes that the device does not return count as damaged.
     unreadable_is_damage: bool,
     /// Opened at the first use. `None`: the file is missing.
@@ -138,25 +144,26 @@ pub(crate) struct Walk<'a> {
     index: OnceCell<Option<Arc<SparseIndex>>>,
 }
 
-impl Walk<'_> {
-    /// Sets whether bytes that the device does not return count as damaged. They do once the failure has lasted.
+impl SegmentWalk<'_> {
+    /// Sets whether bytes that the device does not return count as damaged. Callers set this once reads have failed for
+    /// long enough.
     pub fn with_unreadable_as_damage(self, unreadable_is_damage: bool) -> Self {
-        Walk { unreadable_is_damage, ..self }
+        SegmentWalk { unreadable_is_damage, ..self }
     }
 
-    /// Reads the known holes too.
-    pub fn through_holes(self) -> Self {
-        Walk { holes: &[], unreadable_is_damage: true, ..self }
+    /// Reads the known damaged ranges too.
+    pub fn through_damaged_ranges(self) -> Self {
+        SegmentWalk { ranges: &[], unreadable_is_damage: true, ..self }
     }
 
     /// Reads this file instead of the one that the store has open.
     pub fn in_file(self, file: Option<Arc<dyn DiskFile>>) -> Self {
-        Walk { file: OnceCell::from(file), ..self }
+        SegmentWalk { file: OnceCell::from(file), ..self }
     }
 
     pub(super) fn file(&self, at: Offset) -> Result<Option<&dyn DiskFile>, StorageFault> {
         if self.file.get().is_none() {
-            let file = self.unless_damaged(open_segment(self.shared, self.view.tp, &self.segment), at)?;
+            let file = self.unless_damaged(open_segment(self.shared, self.snapshot.tp, &self.segment), at)?;
             self.file.get_or_init(|| file);
         }
         Ok(self.file.get().and_then(Option::as_deref))
@@ -183,12 +190,12 @@ impl Walk<'_> {
     }
 
     fn load_index(&self) -> Option<Arc<SparseIndex>> {
-        let tp = self.view.tp;
+        let tp = self.snapshot.tp;
         let segment = &self.segment;
         let in_memory = if segment.closed {
             self.shared.indexes.get((tp, segment.number))
-        } else if self.view.segments.back() == Some(segment) {
-            self.view.active_index.clone()
+        } else if self.snapshot.segments.back() == Some(segment) {
+            self.snapshot.active_index.clone()
         } else {
             None
         };
@@ -209,13 +216,13 @@ impl Walk<'_> {
         Boundary::start_of(&self.segment)
     }
 
-    /// Passes the pieces from `from` on to `visit`, until it breaks. Returns the end of the last visited piece.
+    /// Passes the parts from `from` on to `visit`, until it breaks. Returns the end of the last visited part.
     pub fn run(
         &self,
         from: Boundary,
-        mut visit: impl FnMut(Piece<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(SegmentPart<'_>) -> ControlFlow<()>,
     ) -> Result<Boundary, StorageFault> {
-        self.between(from, Boundary::end_of(&self.segment), |piece| Ok(visit(piece)))
+        self.between(from, Boundary::end_of(&self.segment), |part| Ok(visit(part)))
     }
 
     /// Like [`run`](Self::run), up to `end`, with a `visit` that may fail.
@@ -223,16 +230,16 @@ impl Walk<'_> {
         &self,
         mut at: Boundary,
         end: Boundary,
-        mut visit: impl FnMut(Piece<'_>) -> Result<ControlFlow<()>, E>,
+        mut visit: impl FnMut(SegmentPart<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<Boundary, E> {
         while at.precedes(end) {
-            let next_hole = self.holes.iter().find(|hole| hole.to.offset > at.offset);
-            let limit = next_hole.map_or(end, |hole| hole.from.min(end));
-            let hole = if let Some(known) = next_hole
+            let next_range = self.ranges.iter().find(|range| range.to.offset > at.offset);
+            let limit = next_range.map_or(end, |range| range.from.min(end));
+            let range = if let Some(known) = next_range
                 && !at.precedes(limit)
             {
-                // The walk has reached a known hole.
-                Hole { from: at, ..*known }
+                // The walk has reached a known damaged range.
+                DamagedRange { from: at, ..*known }
             } else {
                 if self.visit_intact_batches(&mut at, limit, &mut visit)?.is_break() {
                     break;
@@ -240,11 +247,11 @@ impl Walk<'_> {
                 if at == limit {
                     continue;
                 }
-                self.measure_hole(at, limit)?
+                self.measure_damage(at, limit)?
             };
-            assert!(at.offset < hole.to.offset, "each hole advances the walk");
-            at = hole.to;
-            if visit(Piece::Hole(hole))?.is_break() {
+            assert!(at.offset < range.to.offset, "each hole advances the walk");
+            at = range.to;
+            if visit(SegmentPart::Damaged(range))?.is_break() {
                 break;
             }
         }
@@ -256,7 +263,7 @@ impl Walk<'_> {
         &self,
         at: &mut Boundary,
         limit: Boundary,
-        visit: &mut impl FnMut(Piece<'_>) -> Result<ControlFlow<()>, E>,
+        visit: &mut impl FnMut(SegmentPart<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<ControlFlow<()>, E> {
         let Some(file) = self.file(at.offset)? else { return Ok(ControlFlow::Continue(())) };
         let mut scanner = Scanner::new(file, at.position, limit.position, at.offset, true);
@@ -264,21 +271,21 @@ impl Walk<'_> {
             self.unless_damaged(scanner.next_batch(), at.offset)?.flatten()
         {
             let batch_end = at.after(&header);
-            if !self.view.has_epoch_of(&header) || !batch_end.leads_to(limit) {
+            if !self.snapshot.has_epoch_of(&header) || !batch_end.leads_to(limit) {
                 break;
             }
             *at = batch_end;
             let batch = scanner.batch_bytes(position, header.size_in_bytes());
-            if visit(Piece::Batch(&header, batch))?.is_break() {
+            if visit(SegmentPart::Batch(&header, batch))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Finds the end of the damage that begins at `from`, and records the hole in the view.
-    fn measure_hole(&self, from: Boundary, limit: Boundary) -> Result<Hole, StorageFault> {
-        let mut hole = Hole { number: self.segment.number, from, to: limit, may_hold_marker: true };
+    /// Finds the end of the damage that begins at `from`, and records the range in the snapshot.
+    fn measure_damage(&self, from: Boundary, limit: Boundary) -> Result<DamagedRange, StorageFault> {
+        let mut range = DamagedRange { number: self.segment.number, from, to: limit, may_hold_marker: true };
         if let Some(file) = self.file(from.offset)?
             && let Some(len) = self.unless_damaged(file.len(), from.offset)?
             && len > from.position
@@ -287,26 +294,26 @@ impl Walk<'_> {
                 && let Some(indexed) = index.after_offset(from.offset).map(Boundary::from)
                 && indexed.is_between(from, limit)
             {
-                hole.to = indexed;
+                range.to = indexed;
             }
-            let search = Search { file, view: self.view, hole };
+            let search = BoundarySearch { file, snapshot: self.snapshot, range };
             if let Some(narrowed) = self.unless_damaged(search.narrow(), from.offset)? {
-                hole = narrowed;
+                range = narrowed;
             }
         }
-        assert!(from.precedes(hole.to), "a hole has offsets and bytes");
-        assert!(hole.to.leads_to(limit), "a new hole ends before the next known one");
-        self.view.found.borrow_mut().add(hole);
-        Ok(hole)
+        assert!(from.precedes(range.to), "a hole has offsets and bytes");
+        assert!(range.to.leads_to(limit), "a new hole ends before the next known one");
+        self.snapshot.found.borrow_mut().add(range);
+        Ok(range)
     }
 
-    /// Reads a known hole again, and returns the parts of it that are still damaged.
-    pub fn examine_hole(self, hole: Hole) -> Vec<Hole> {
-        let walk = self.through_holes();
-        walk.bypass_cache(hole.from, hole.bytes());
-        let walked = walk.between::<StorageFault>(hole.from, hole.to, |_| Ok(ControlFlow::Continue(())));
-        let still_damaged = walk.view.take_found();
-        if walked.is_ok() { still_damaged } else { vec![hole] }
+    /// Reads a known damaged range again, and returns the parts of it that are still damaged.
+    pub fn recheck_range(self, range: DamagedRange) -> Vec<DamagedRange> {
+        let walk = self.through_damaged_ranges();
+        walk.bypass_cache(range.from, range.bytes());
+        let walked = walk.between::<StorageFault>(range.from, range.to, |_| Ok(ControlFlow::Continue(())));
+        let still_damaged = walk.snapshot.take_found();
+        if walked.is_ok() { still_damaged } else { vec![range] }
     }
 
     /// Makes the next read go to the device.

@@ -6,7 +6,7 @@
 //! log does not know users, and a topic can have any number of partitions.
 
 use crate::log::PartitionLog;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
@@ -22,18 +22,18 @@ struct TopicKeys {
     count: usize,
 }
 
-impl Shared {
+impl StoreState {
     /// Drops keys when little room is left. The caller must hold no log's lock.
-    pub(crate) fn make_room_for_keys(&self, now_ms: i64) {
+    pub(crate) fn make_room_for_keys(&self, wall_ms: i64) {
         if !self.dedup.is_short() {
             return;
         }
-        // If another caller is at it, the reserve is enough for this one.
+        // If another caller is already evicting, the reserve is enough for this caller.
         let Some(_alone) = self.making_room.try_lock() else { return };
-        let now_ms = self.time(now_ms);
+        let wall_ms = self.time(wall_ms);
         let mut topics: BTreeMap<TopicId, TopicKeys> = BTreeMap::new();
         for log in self.all_logs() {
-            topics.entry(log.topic_partition().topic).or_default().add(&log, now_ms);
+            topics.entry(log.topic_partition().topic).or_default().add(&log, wall_ms);
         }
         let mut topics: Vec<TopicKeys> = topics.into_values().collect();
         let mut by_count: BinaryHeap<(usize, usize)> =
@@ -55,10 +55,10 @@ impl Shared {
 
 impl TopicKeys {
     /// Adds a log, without the expired keys that it would keep until its next append.
-    fn add(&mut self, log: &Arc<PartitionLog>, now_ms: i64) {
-        let mut inner = log.lock();
-        let Some(dedup) = &mut inner.dedup.current else { return };
-        dedup.expire(now_ms);
+    fn add(&mut self, log: &Arc<PartitionLog>, wall_ms: i64) {
+        let mut state = log.lock();
+        let Some(dedup) = &mut state.dedup.current else { return };
+        dedup.expire(wall_ms);
         let Some((oldest_ms, _)) = dedup.index.oldest() else { return };
         self.count += dedup.index.count();
         self.by_age.push(Reverse((oldest_ms, self.logs.len())));
@@ -68,8 +68,8 @@ impl TopicKeys {
     /// Drops at most `max` of the oldest keys, all from one log.
     fn drop_oldest(&mut self, max: usize) {
         let Some(Reverse((_, at))) = self.by_age.pop() else { return };
-        let mut inner = self.logs[at].lock();
-        let Some(dedup) = &mut inner.dedup.current else { return };
+        let mut state = self.logs[at].lock();
+        let Some(dedup) = &mut state.dedup.current else { return };
         let Some((_, entries)) = dedup.index.oldest() else { return };
         let dropped = entries.min(max);
         dedup.index.make_room(dropped);

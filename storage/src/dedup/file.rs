@@ -19,9 +19,9 @@
 use super::Dedup;
 use super::index::Hash;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::log::{Inner, PartitionLog};
+use crate::log::{LogState, PartitionLog};
 use crate::segment::{Segment, keys_name, log_dir};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use siphasher::sip128::SipHasher13;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -45,19 +45,23 @@ pub struct Chunk {
 
 /// A position in the file of one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct FilePosition {
     pub number: u64,
     pub position: u64,
 }
 
-impl Place {
-    /// The position in the file of this segment; its beginning, if the place is in another one.
-    pub fn within(self, segment: &Segment) -> Place {
-        if self.number == segment.number { self } else { Place { number: segment.number, position: 0 } }
+impl FilePosition {
+    /// Returns this position if it is in the file of `segment`, and otherwise the beginning of that file.
+    pub fn within(self, segment: &Segment) -> FilePosition {
+        if self.number == segment.number {
+            self
+        } else {
+            FilePosition { number: segment.number, position: 0 }
+        }
     }
 }
 
-/// Identifies the setting, without showing it.
+/// Returns a hash that identifies the setting without revealing it.
 pub fn identify(key: &DedupKey, secret: Uuid) -> u128 {
     let (kind, name) = match key {
         DedupKey::Key => (0, ""),
@@ -108,7 +112,7 @@ fn decode(bytes: &[u8], setting: u128) -> Option<(Chunk, usize)> {
     (ordered && within && from < to).then_some((Chunk { from, to, entries }, size))
 }
 
-pub fn keys_path(shared: &Shared, tp: TopicPartition, segment: &Segment) -> PathBuf {
+pub fn keys_path(shared: &StoreState, tp: TopicPartition, segment: &Segment) -> PathBuf {
     log_dir(&shared.root, tp).join(keys_name(segment.base, segment.number))
 }
 
@@ -153,17 +157,17 @@ pub fn count(disk: &dyn Disk, path: &std::path::Path) -> u64 {
 impl PartitionLog {
     /// Whether [`save_keys`](Self::save_keys) has something to save.
     pub fn has_unsaved_keys(&self) -> bool {
-        let inner = self.lock();
-        let end = inner.end.min(inner.flushed);
-        inner
+        let state = self.lock();
+        let end = state.end.min(state.flushed);
+        state
             .dedup
             .current
             .as_ref()
-            .is_some_and(|dedup| dedup.saved.max(inner.start) < dedup.whole_to().min(end))
+            .is_some_and(|dedup| dedup.saved.max(state.start) < dedup.whole_to().min(end))
     }
 
     /// Saves keys that are not in a file yet, a bounded number of them. Call it every second or so. Returns
-    /// whether there are more. Those of records that arrive meanwhile wait for the next time, so a busy log
+    /// whether there are more. The keys of records that arrive meanwhile wait for the next call, so a busy log
     /// does not delay others, and its chunks do not become tiny.
     ///
     /// # Errors
@@ -183,28 +187,31 @@ impl PartitionLog {
         let shared = &self.shared;
         let tp = self.topic_partition();
         let unsaved = self.lock().unsaved_keys(shared, durable);
-        let Some((segment, place, chunk, changes, setting, has_more)) = unsaved else { return Ok(false) };
+        let Some((segment, file_position, chunk, changes, setting, has_more)) = unsaved else {
+            return Ok(false);
+        };
         let bytes = encode(&chunk, setting);
         let file = shared.disk.open(&keys_path(shared, tp, &segment), OpenMode::ReadWriteCreate)?;
-        file.write_all_at(&[IoSlice::new(&bytes)], place.position)?;
-        let mut inner = self.lock();
-        if let Some(dedup) = inner.dedup.current.as_mut().filter(|dedup| dedup.changes == changes) {
+        file.write_all_at(&[IoSlice::new(&bytes)], file_position.position)?;
+        let mut state = self.lock();
+        if let Some(dedup) = state.dedup.current.as_mut().filter(|dedup| dedup.changes == changes) {
             dedup.saved = chunk.to;
-            dedup.place = Place { position: place.position + bytes.len() as u64, ..place };
+            dedup.file_position =
+                FilePosition { position: file_position.position + bytes.len() as u64, ..file_position };
         }
         Ok(has_more)
     }
 }
 
-impl Inner {
+impl LogState {
     /// Returns the next keys to be saved: the segment, the position in its file, the keys, the count of changes, the
     /// setting, and whether there are more. Only flushed records count: after a power loss the others may be replaced
     /// in the same segment.
     fn unsaved_keys(
         &self,
-        shared: &Shared,
+        shared: &StoreState,
         durable: Option<Offset>,
-    ) -> Option<(Segment, Place, Chunk, u64, u128, bool)> {
+    ) -> Option<(Segment, FilePosition, Chunk, u64, u128, bool)> {
         let dedup = self.dedup.current.as_ref().filter(|_| self.usable().is_ok())?;
         let from = dedup.saved.max(self.start);
         let segment = self.segments.get(self.segments.partition_point(|segment| segment.end <= from))?;
@@ -217,7 +224,7 @@ impl Inner {
         let to = if entries.len() < ENTRIES_MAX { end } else { entries[ENTRIES_MAX - 1].1.plus(1) };
         let chunk = Chunk { from, to, entries };
         let setting = identify(&dedup.config.key, shared.directory_id);
-        Some((*segment, dedup.place.within(segment), chunk, dedup.changes, setting, to < last))
+        Some((*segment, dedup.file_position.within(segment), chunk, dedup.changes, setting, to < last))
     }
 }
 
@@ -227,9 +234,15 @@ impl Dedup {
         self.skipped_from.unwrap_or(self.next)
     }
 
-    /// Indexes the keys that the file of a segment has before `place`. Without any, the rest of the segment must be
-    /// read from its records.
-    pub(super) fn take_chunks(&mut self, chunks: &[Chunk], segment: &Segment, place: Place, now_ms: i64) {
+    /// Indexes the keys that the file of a segment has before `file_position`. Without any, the rest of the segment
+    /// must be read from its records.
+    pub(super) fn index_chunks(
+        &mut self,
+        chunks: &[Chunk],
+        segment: &Segment,
+        file_position: FilePosition,
+        wall_ms: i64,
+    ) {
         let was_saved = self.saved == self.next;
         let continues = |next: Offset, chunk: &Chunk| chunk.from <= next && chunk.from < segment.end;
         for chunk in chunks {
@@ -241,16 +254,16 @@ impl Dedup {
             let to = chunk.to.min(segment.end);
             let new = chunk.entries.iter().filter(|(_, offset)| next <= *offset && *offset < to);
             self.index.begin(chunk.entries.len());
-            new.for_each(|(hash, offset)| self.index.push(*hash, *offset, now_ms));
+            new.for_each(|(hash, offset)| self.index.push(*hash, *offset, wall_ms));
             self.index.end();
             self.next = next.max(to);
         }
-        self.reading = place;
+        self.reading = file_position;
         if chunks.is_empty() {
             self.without_file = Some(segment.number);
         }
         if was_saved {
-            (self.saved, self.place) = (self.next, place);
+            (self.saved, self.file_position) = (self.next, file_position);
         }
     }
 }

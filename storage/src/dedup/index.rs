@@ -117,7 +117,7 @@ fn tag_of(hash: Hash) -> u32 {
 
 /// Time range in which a range of entries was added.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct TimeMark {
     /// Time of the first entry in this range, ms since the Unix epoch.
     since_ms: i64,
     /// Time of the last entry in this range.
@@ -126,7 +126,7 @@ struct Mark {
     end: u64,
 }
 
-/// The key index of one log: see the module.
+/// The key index of one log, which maps the hashes of keys to offsets.
 #[derive(Debug)]
 pub struct Index {
     window_ms: i64,
@@ -139,7 +139,7 @@ pub struct Index {
     len: usize,
     /// Entries for which the budget is charged but which do not exist.
     spare: usize,
-    marks: VecDeque<Mark>,
+    marks: VecDeque<TimeMark>,
     table: Table,
     /// Number of the first entry that is not in the table.
     tabled: u64,
@@ -168,7 +168,7 @@ impl Index {
     /// Number of the first entry at or above this offset.
     fn number_at(&self, offset: Offset) -> u64 {
         let mut low = self.first;
-        let mut high = self.behind_last();
+        let mut high = self.next_number();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.entry(middle).offset < offset.get() {
@@ -181,7 +181,7 @@ impl Index {
 
     /// Returns the first entries between two offsets, at most `max`.
     pub fn entries(&self, from: Offset, to: Offset, max: usize) -> Vec<(Hash, Offset)> {
-        let numbers = self.number_at(from)..self.behind_last();
+        let numbers = self.number_at(from)..self.next_number();
         let entries = numbers.take(max).map(|number| self.entry(number));
         entries
             .take_while(|entry| entry.offset < to.get())
@@ -212,11 +212,11 @@ impl Index {
     /// Size of the allocated memory in bytes.
     pub fn memory_bytes(&self) -> usize {
         let blocks: usize = self.blocks.iter().map(|block| block.capacity() * size_of::<Entry>()).sum();
-        blocks + self.table.memory_bytes() + self.marks.capacity() * size_of::<Mark>()
+        blocks + self.table.memory_bytes() + self.marks.capacity() * size_of::<TimeMark>()
     }
 
     /// Number of the next entry.
-    fn behind_last(&self) -> u64 {
+    fn next_number(&self) -> u64 {
         self.first + self.len as u64
     }
 
@@ -228,13 +228,13 @@ impl Index {
     /// Adds up to `most` missing entries to the table. `true`: the table is complete, and keys can be looked
     /// up.
     pub fn make_ready(&mut self, max: usize) -> bool {
-        let until = self.behind_last().min(self.tabled + max as u64);
+        let until = self.next_number().min(self.tabled + max as u64);
         while self.tabled < until {
             let some = self.tabled..until.min(self.tabled + WARMED);
             self.table.warm(some.clone().map(|number| tag_of(self.entry(number).hash)));
             some.for_each(|number| self.put_in_table(number, tag_of(self.entry(number).hash)));
         }
-        self.tabled == self.behind_last()
+        self.tabled == self.next_number()
     }
 
     fn put_in_table(&mut self, number: u64, tag: u32) {
@@ -252,12 +252,12 @@ impl Index {
 
     /// Returns the newest offset of `hash`. The index must be [ready](Self::make_ready).
     pub fn find(&self, hash: Hash) -> Option<Offset> {
-        assert_eq!(self.tabled, self.behind_last(), "only a whole table can say that a key is new");
+        assert_eq!(self.tabled, self.next_number(), "only a whole table can say that a key is new");
         let mut newest = None;
         self.table.find(tag_of(hash), |number| {
-            let place = number.wrapping_sub(self.first as u32) as usize;
-            if place < self.len {
-                let entry = self.entry(self.first + place as u64);
+            let relative = number.wrapping_sub(self.first as u32) as usize;
+            if relative < self.len {
+                let entry = self.entry(self.first + relative as u64);
                 newest = newest.max((entry.hash == hash).then_some(entry.offset));
             }
         });
@@ -265,14 +265,14 @@ impl Index {
     }
 
     /// Like [`push`](Self::push), and also adds the entry to the table. The index must be ready.
-    pub fn put(&mut self, hash: Hash, offset: Offset, now_ms: i64) {
-        self.push(hash, offset, now_ms);
-        self.put_in_table(self.behind_last() - 1, tag_of(hash));
+    pub fn put(&mut self, hash: Hash, offset: Offset, wall_ms: i64) {
+        self.push(hash, offset, wall_ms);
+        self.put_in_table(self.next_number() - 1, tag_of(hash));
     }
 
     /// Records that `hash` was seen at `offset`. Offset and time must not be lower than those of earlier
     /// entries. If there is no room, the oldest entry is forgotten.
-    pub fn push(&mut self, hash: Hash, offset: Offset, now_ms: i64) {
+    pub fn push(&mut self, hash: Hash, offset: Offset, wall_ms: i64) {
         if !self.charge() {
             if self.len == 0 {
                 // Even without room, a log that is rarely written to gets some protection; one entry per log
@@ -292,18 +292,18 @@ impl Index {
         }
         self.blocks.back_mut().expect("it was just there").push(Entry { hash, offset: offset.get() });
         self.len += 1;
-        self.mark(self.behind_last(), now_ms);
+        self.mark(self.next_number(), wall_ms);
     }
 
-    fn mark(&mut self, end: u64, now_ms: i64) {
+    fn mark(&mut self, end: u64, wall_ms: i64) {
         let precision = (self.window_ms / MARKS).max(1);
         match self.marks.back_mut() {
-            Some(last) if now_ms.saturating_sub(last.since_ms) < precision => {
-                (last.end, last.until_ms) = (end, last.until_ms.max(now_ms));
+            Some(last) if wall_ms.saturating_sub(last.since_ms) < precision => {
+                (last.end, last.until_ms) = (end, last.until_ms.max(wall_ms));
             }
             last => {
-                let since_ms = last.map_or(now_ms, |last| last.until_ms.max(now_ms));
-                self.marks.push_back(Mark { since_ms, until_ms: since_ms, end });
+                let since_ms = last.map_or(wall_ms, |last| last.until_ms.max(wall_ms));
+                self.marks.push_back(TimeMark { since_ms, until_ms: since_ms, end });
             }
         }
     }
@@ -323,7 +323,7 @@ impl Index {
     }
 
     fn pop_back(&mut self) {
-        let last = self.behind_last() - 1;
+        let last = self.next_number() - 1;
         if last < self.tabled {
             // The entry's number will be reused for the next one, so it must leave the table.
             let unused = (self.first as u32).wrapping_sub(1);
@@ -338,7 +338,7 @@ impl Index {
         if self.len == 0 {
             self.gone = 0;
         }
-        let end = self.behind_last();
+        let end = self.next_number();
         while self.marks.back().is_some_and(|mark| mark.end > end) {
             let before = self.marks.len().checked_sub(2).map_or(self.first, |at| self.marks[at].end);
             if before >= end {
@@ -351,9 +351,9 @@ impl Index {
     }
 
     /// Forgets entries that are older than the window, with a precision of 1/256 of the window.
-    pub fn expire(&mut self, now_ms: i64) {
+    pub fn expire(&mut self, wall_ms: i64) {
         while let Some(mark) = self.marks.front().copied()
-            && now_ms.saturating_sub(mark.until_ms) >= self.window_ms
+            && wall_ms.saturating_sub(mark.until_ms) >= self.window_ms
         {
             self.drop_front((mark.end - self.first) as usize);
         }
@@ -361,10 +361,10 @@ impl Index {
         self.shrink();
     }
 
-    /// Dates entries that were added in the future to the present.
-    pub fn date_from_future(&mut self, now_ms: i64) {
+    /// Lowers the times of entries that are in the future to the present.
+    pub fn date_from_future(&mut self, wall_ms: i64) {
         for mark in &mut self.marks {
-            (mark.since_ms, mark.until_ms) = (mark.since_ms.min(now_ms), mark.until_ms.min(now_ms));
+            (mark.since_ms, mark.until_ms) = (mark.since_ms.min(wall_ms), mark.until_ms.min(wall_ms));
         }
     }
 
@@ -379,9 +379,9 @@ impl Index {
     /// Returns how long ago the entries from offset `from` on were added: pairs of an exclusive end offset,
     /// increasing, and an age in ms. Entries that no longer exist count as old as the window. Empty: all were
     /// added just now.
-    pub fn ages(&self, from: Offset, now_ms: i64) -> Vec<(i64, i64)> {
+    pub fn ages(&self, from: Offset, wall_ms: i64) -> Vec<(i64, i64)> {
         let low = self.number_at(from);
-        let end = |number: u64| match number < self.behind_last() {
+        let end = |number: u64| match number < self.next_number() {
             true => self.entry(number).offset,
             false => i64::MAX,
         };
@@ -390,7 +390,7 @@ impl Index {
             ages.push((end(low), self.window_ms));
         }
         let marks = self.marks.iter().skip(self.marks.partition_point(|mark| mark.end <= low));
-        ages.extend(marks.map(|mark| (end(mark.end), now_ms.saturating_sub(mark.until_ms).max(0))));
+        ages.extend(marks.map(|mark| (end(mark.end), wall_ms.saturating_sub(mark.until_ms).max(0))));
         if ages.iter().all(|(_, age_ms)| *age_ms <= self.window_ms / MARKS) {
             ages.clear();
         }
@@ -418,7 +418,7 @@ impl Index {
 
     /// Forgets the entries at and above `end`, the new log end.
     pub fn truncate(&mut self, end: Offset) {
-        while self.len > 0 && self.entry(self.behind_last() - 1).offset >= end.get() {
+        while self.len > 0 && self.entry(self.next_number() - 1).offset >= end.get() {
             self.pop_back();
         }
         self.end();
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[derive(Clone, Copy, Debug, PartialEq)]
-    struct Listed {
+    struct ListEntry {
         key: u64,
         offset: i64,
         at_ms: i64,
@@ -550,7 +550,7 @@ mod tests {
             let window = 256;
             let budget = KeyBudget::new(max);
             let mut index = Index::new(window, budget.clone());
-            let mut list: VecDeque<Listed> = VecDeque::new();
+            let mut list: VecDeque<ListEntry> = VecDeque::new();
             let mut now = 0;
             let mut end = 0i64;
             for step in steps {
@@ -576,7 +576,7 @@ mod tests {
                             if list.len() == max {
                                 list.pop_front();
                             }
-                            list.push_back(Listed { key, offset: end, at_ms: now });
+                            list.push_back(ListEntry { key, offset: end, at_ms: now });
                             end += 1;
                         }
                         index.end();

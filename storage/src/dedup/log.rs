@@ -1,12 +1,12 @@
 //! Integration of the key index with its log: appends and truncations update it, a start rebuilds it, and the
 //! leader's appends search it.
 
-use super::file::{self, Place};
+use super::file::{self, FilePosition};
 use super::index::Hash;
 use super::{Dedup, DedupStats, DuplicateRecord, KEYS_RESERVED_MAX, for_each_key};
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::error::{AppendError, ReadError};
-use crate::log::{AppendOutcome, Inner, PartitionLog};
+use crate::log::{AppendOutcome, LogState, PartitionLog};
 use crate::store::Store;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
@@ -55,14 +55,14 @@ impl Store {
 impl PartitionLog {
     /// Whether [`catch_up_dedup`](Self::catch_up_dedup) has work to do.
     pub fn dedup_is_behind(&self) -> bool {
-        let inner = self.lock();
-        inner.lacks_keys() || inner.dedup.next.is_some()
+        let state = self.lock();
+        state.lacks_keys() || state.dedup.next.is_some()
     }
 
     /// Whether this log would refuse records as a leader until more keys have been read.
     pub fn lacks_keys(&self) -> bool {
-        let inner = self.lock();
-        inner.lacks_keys() && inner.start < inner.end
+        let state = self.lock();
+        state.lacks_keys() && state.start < state.end
     }
 
     /// Reads about `max_bytes` (and at least one batch) of the window into the index. Returns `true` once the
@@ -71,19 +71,19 @@ impl PartitionLog {
     ///
     /// # Errors
     /// If the log cannot be read.
-    pub fn catch_up_dedup(self: &Arc<Self>, max_bytes: usize, now_ms: i64) -> Result<bool, ReadError> {
-        Ok(self.read_more_keys(max_bytes, now_ms)? == KeysRead::All)
+    pub fn catch_up_dedup(self: &Arc<Self>, max_bytes: usize, wall_ms: i64) -> Result<bool, ReadError> {
+        Ok(self.read_more_keys(max_bytes, wall_ms)? == KeysRead::All)
     }
 
     /// Creates the index of a log that has none.
-    fn begin_keys(&self, now_ms: i64) {
+    fn begin_keys(&self, wall_ms: i64) {
         let (segments, config, mut from) = {
-            let inner = self.lock();
-            let Some(config) = inner.config.dedup.clone() else { return };
-            if inner.dedup.current.is_some() || inner.dedup.next.is_some() {
+            let state = self.lock();
+            let Some(config) = state.config.dedup.clone() else { return };
+            if state.dedup.current.is_some() || state.dedup.next.is_some() {
                 return;
             }
-            (inner.segments.clone(), config.clone(), inner.window_start(now_ms, config.window_ms))
+            (state.segments.clone(), config.clone(), state.window_start(wall_ms, config.window_ms))
         };
         // Of older segments nothing would be kept.
         let disk = &*self.shared.disk;
@@ -96,32 +96,32 @@ impl PartitionLog {
                 break;
             }
         }
-        let mut inner = self.lock();
-        let unchanged = inner.config.dedup.as_ref() == Some(&config);
-        if unchanged && inner.dedup.current.is_none() && inner.dedup.next.is_none() {
-            let from = from.clamp(inner.start, inner.end);
-            inner.dedup.current = Some(Dedup::new(config, from, self.shared.dedup.clone()));
+        let mut state = self.lock();
+        let unchanged = state.config.dedup.as_ref() == Some(&config);
+        if unchanged && state.dedup.current.is_none() && state.dedup.next.is_none() {
+            let from = from.clamp(state.start, state.end);
+            state.dedup.current = Some(Dedup::new(config, from, self.shared.dedup.clone()));
         }
     }
 
     /// Reads the next keys: from the file of a segment as far as that has them, otherwise from its records.
-    fn read_more_keys(self: &Arc<Self>, max_bytes: usize, now_ms: i64) -> Result<KeysRead, ReadError> {
-        self.shared.make_room_for_keys(now_ms);
-        let now_ms = self.shared.time(now_ms);
-        self.begin_keys(now_ms);
+    fn read_more_keys(self: &Arc<Self>, max_bytes: usize, wall_ms: i64) -> Result<KeysRead, ReadError> {
+        self.shared.make_room_for_keys(wall_ms);
+        let wall_ms = self.shared.time(wall_ms);
+        self.begin_keys(wall_ms);
         let (from, end, changes, saved) = {
-            let mut inner = self.lock();
-            let start = inner.start;
-            let end = inner.end;
-            inner.dedup.advance(end);
+            let mut state = self.lock();
+            let start = state.start;
+            let end = state.end;
+            state.dedup.advance(end);
             let segment =
-                |from| inner.segments.get(inner.segments.partition_point(|segment| segment.end <= from));
-            let next = inner.dedup.behind_at(end).map(|next| next.max(start));
+                |from| state.segments.get(state.segments.partition_point(|segment| segment.end <= from));
+            let next = state.dedup.behind_at(end).map(|next| next.max(start));
             let segment = next.and_then(segment).copied();
-            let Some(dedup) = inner.dedup.behind(end) else { return Ok(KeysRead::All) };
+            let Some(dedup) = state.dedup.behind(end) else { return Ok(KeysRead::All) };
             dedup.next = dedup.next.max(start);
             if dedup.next >= end {
-                inner.dedup.advance(end);
+                state.dedup.advance(end);
                 return Ok(KeysRead::All);
             }
             let saved = segment.filter(|segment| dedup.without_file != Some(segment.number)).map(|segment| {
@@ -130,83 +130,84 @@ impl PartitionLog {
             });
             (dedup.next, end, dedup.changes, saved)
         };
-        if let Some((segment, place, setting)) = saved {
+        if let Some((segment, file_position, setting)) = saved {
             let path = file::keys_path(&self.shared, self.topic_partition(), &segment);
-            let read = file::read(&*self.shared.disk, &path, place.position, max_bytes, setting);
+            let read = file::read(&*self.shared.disk, &path, file_position.position, max_bytes, setting);
             let (chunks, position) = read.unwrap_or_else(|error| {
                 tracing::debug!(path = %path.display(), %error, "idempotency keys are read from the records instead");
-                (Vec::new(), place.position)
+                (Vec::new(), file_position.position)
             });
-            let mut inner = self.lock();
-            let segment = inner.segments.iter().find(|listed| listed.number == segment.number).copied();
+            let mut state = self.lock();
+            let segment = state.segments.iter().find(|listed| listed.number == segment.number).copied();
             let Some(dedup) =
-                inner.dedup.behind(end).filter(|dedup| dedup.changes == changes && dedup.next == from)
+                state.dedup.behind(end).filter(|dedup| dedup.changes == changes && dedup.next == from)
             else {
                 return Ok(KeysRead::Some);
             };
             if let Some(segment) = segment {
-                let place = Place { position, ..place };
-                dedup.take_chunks(&chunks, &segment, place, segment.newest_append_ms.min(now_ms));
+                let file_position = FilePosition { position, ..file_position };
+                dedup.index_chunks(&chunks, &segment, file_position, segment.newest_append_ms.min(wall_ms));
             }
             return Ok(KeysRead::Some);
         }
         let read = match self.read(from, max_bytes, true, end) {
             Err(ReadError::DamagedRange { .. }) => {
-                let mut inner = self.lock();
-                // Only this hole: the next segment may have a file of keys.
-                let hole = inner.damage.after(from).first().copied().filter(|hole| hole.from.offset <= from);
-                if let (Some(hole), Some(dedup)) =
-                    (hole, inner.dedup.behind(end).filter(|it| it.next == from))
+                let mut state = self.lock();
+                // Only this damaged range: the next segment may have a file of keys.
+                let range =
+                    state.damage.after(from).first().copied().filter(|range| range.from.offset <= from);
+                if let (Some(range), Some(dedup)) =
+                    (range, state.dedup.behind(end).filter(|it| it.next == from))
                 {
                     dedup.skipped_from.get_or_insert(from);
-                    dedup.next = hole.to.offset;
+                    dedup.next = range.to.offset;
                 }
                 return Ok(KeysRead::Some);
             }
             read => read?.bytes,
         };
-        let mut inner = self.lock();
-        let times: Vec<(Offset, i64)> = inner
+        let mut state = self.lock();
+        let times: Vec<(Offset, i64)> = state
             .segments
             .iter()
-            .map(|segment| (segment.end, segment.newest_append_ms.min(now_ms)))
+            .map(|segment| (segment.end, segment.newest_append_ms.min(wall_ms)))
             .collect();
         let time_of = |offset: Offset| {
             let segment = times.partition_point(|(end, _)| *end <= offset);
-            times.get(segment).map_or(now_ms, |(_, at_ms)| *at_ms)
+            times.get(segment).map_or(wall_ms, |(_, at_ms)| *at_ms)
         };
-        let end = inner.end;
+        let end = state.end;
         let Some(dedup) =
-            inner.dedup.behind(end).filter(|dedup| dedup.changes == changes && dedup.next == from)
+            state.dedup.behind(end).filter(|dedup| dedup.changes == changes && dedup.next == from)
         else {
             return Ok(KeysRead::Some);
         };
-        dedup.take(self.shared.directory_id, &read, time_of);
+        dedup.index_batches(self.shared.directory_id, &read, time_of);
         if read.is_empty() {
             // Only a gap is left up to the end.
             dedup.next = end;
         }
-        inner.dedup.advance(end);
-        Ok(if inner.dedup.behind_at(end).is_none() { KeysRead::All } else { KeysRead::FromRecords })
+        state.dedup.advance(end);
+        Ok(if state.dedup.behind_at(end).is_none() { KeysRead::All } else { KeysRead::FromRecords })
     }
 
     /// Returns how long ago the keys of the records from `from` on were seen, so that a follower remembers
     /// them as long as this leader does: pairs of an exclusive end offset, increasing, and the age in ms of
     /// the keys below it. Empty: all were seen just now.
-    pub fn key_ages(&self, from: Offset, end: Offset, now_ms: i64) -> Vec<(i64, i64)> {
-        let inner = self.lock();
-        let now_ms = self.shared.time(now_ms);
-        let dedup = inner.dedup.current.as_ref().filter(|dedup| dedup.next >= end && now_ms != TIME_UNKNOWN);
-        dedup.map(|dedup| dedup.index.ages(from, now_ms)).unwrap_or_default()
+    pub fn key_ages(&self, from: Offset, end: Offset, wall_ms: i64) -> Vec<(i64, i64)> {
+        let state = self.lock();
+        let wall_ms = self.shared.time(wall_ms);
+        let dedup = state.dedup.current.as_ref().filter(|dedup| dedup.next >= end && wall_ms != TIME_UNKNOWN);
+        dedup.map(|dedup| dedup.index.ages(from, wall_ms)).unwrap_or_default()
     }
 
     /// Completes the index before an append, if little is missing.
-    fn read_keys_before_append(self: &Arc<Self>, now_ms: i64) -> Result<(), AppendError> {
+    fn read_keys_before_append(self: &Arc<Self>, wall_ms: i64) -> Result<(), AppendError> {
         for _ in 0..STEPS_BEFORE_AN_APPEND {
             if !self.lock().lacks_keys() {
                 break;
             }
-            match self.read_more_keys(BEFORE_AN_APPEND, now_ms) {
+            match self.read_more_keys(BEFORE_AN_APPEND, wall_ms) {
                 Ok(KeysRead::All | KeysRead::Some) => {}
                 Ok(KeysRead::FromRecords) => break,
                 Err(ReadError::Damaged { from }) => return Err(AppendError::Damaged { from }),
@@ -221,8 +222,8 @@ impl PartitionLog {
             return Err(AppendError::KeysNotRead);
         }
         let ready = || {
-            let mut inner = self.lock();
-            inner.dedup.current.as_mut().is_none_or(|dedup| dedup.index.make_ready(READY_AT_ONCE))
+            let mut state = self.lock();
+            state.dedup.current.as_mut().is_none_or(|dedup| dedup.index.make_ready(READY_AT_ONCE))
         };
         // If this is not enough, the next attempt continues where this one ends.
         if (0..READY_TIMES).any(|_| ready()) { Ok(()) } else { Err(AppendError::KeysNotRead) }
@@ -236,10 +237,10 @@ impl PartitionLog {
         config: &DedupConfig,
         header: &BatchHeader,
         batch: &Bytes,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<Vec<(i32, Hash)>, AppendError> {
-        self.shared.make_room_for_keys(now_ms);
-        self.read_keys_before_append(now_ms)?;
+        self.shared.make_room_for_keys(wall_ms);
+        self.read_keys_before_append(wall_ms)?;
         let base = header.base_offset().get();
         let mut keys =
             Vec::with_capacity(usize::try_from(header.count()).unwrap_or(0).min(KEYS_RESERVED_MAX));
@@ -259,32 +260,32 @@ impl PartitionLog {
     /// accepted only as a retry.
     pub(crate) fn append_new_records(
         self: &Arc<Self>,
-        inner: &mut Inner,
+        state: &mut LogState,
         header: BatchHeader,
         bytes: Bytes,
         keys: &[(i32, Hash)],
         refused: Option<AppendError>,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let base = inner.end;
-        let start = inner.start;
+        let base = state.end;
+        let start = state.start;
         // The configuration or the log may have changed since the keys were computed.
-        let Some(dedup) = inner.dedup.current.as_mut().filter(|dedup| dedup.next == base) else {
+        let Some(dedup) = state.dedup.current.as_mut().filter(|dedup| dedup.next == base) else {
             return Err(AppendError::KeysNotRead);
         };
         if !dedup.index.make_ready(READY_AT_ONCE) {
             return Err(AppendError::KeysNotRead);
         }
-        dedup.expire(now_ms);
+        dedup.expire(wall_ms);
         dedup.index.forget_below(start);
         if header.producer().is_some() {
-            let checked = inner.load(&self.shared, self.topic_partition());
-            let checked = checked.map(|loaded| loaded.producers.check(&[header]));
-            let checked = checked.map_err(|fault| self.append_error(inner, fault))?;
+            let checked = state.load(&self.shared, self.topic_partition());
+            let checked = checked.map(|append_state| append_state.producers.check(&[header]));
+            let checked = checked.map_err(|fault| self.append_error(state, fault))?;
             if let Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) = checked {
                 // The batch is a retry. The index still shows which of its records were appended the first
                 // time.
-                let dedup = inner.dedup.current.as_ref().expect("it was just there");
+                let dedup = state.dedup.current.as_ref().expect("it was just there");
                 let first = |&(index, hash)| Some(DuplicateRecord { index, first: dedup.index.find(hash)? });
                 let repeats: Vec<DuplicateRecord> = keys
                     .iter()
@@ -302,7 +303,7 @@ impl PartitionLog {
             }
             checked?;
         }
-        let dedup = inner.dedup.current.as_mut().expect("it was just there");
+        let dedup = state.dedup.current.as_mut().expect("it was just there");
         if let Some(refusal) = refused {
             let known = keys.iter().filter(|(_, hash)| dedup.index.find(*hash).is_some()).count();
             if known as i64 != i64::from(header.count()) {
@@ -315,7 +316,7 @@ impl PartitionLog {
         for &(index, hash) in keys {
             match dedup.index.find(hash) {
                 Some(first) => repeats.push(DuplicateRecord { index, first }),
-                None => dedup.index.put(hash, base.plus(i64::from(index)), now_ms),
+                None => dedup.index.put(hash, base.plus(i64::from(index)), wall_ms),
             }
         }
         dedup.index.end();
@@ -339,11 +340,11 @@ impl PartitionLog {
             let header =
                 BatchHeader::parse(&bytes).map_err(|error| AppendError::Invalid(error.to_string()))?;
             // The index already has the keys of this batch, so the append must not add them again.
-            inner.dedup.current.as_mut().expect("it was just there").next = header.next_offset();
-            self.write_batches(inner, &bytes, &[header], now_ms, &[], true)
+            state.dedup.current.as_mut().expect("it was just there").next = header.next_offset();
+            self.write_batches(state, &bytes, &[header], wall_ms, &[], true)
         });
         if let Err(error) = written {
-            inner.dedup.current.as_mut().expect("it was just there").cut(base);
+            state.dedup.current.as_mut().expect("it was just there").cut(base);
             return Err(error);
         }
         Ok(AppendOutcome {

@@ -35,13 +35,13 @@ mod eviction;
 mod file;
 pub(crate) mod index;
 mod log;
-mod rule;
+mod reconfigure;
 mod table;
 
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
-use file::Place;
+use file::FilePosition;
 use index::{Hash, Index};
 use siphasher::sip128::SipHasher13;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ use uuid::Uuid;
 
 pub(crate) use file::end_of_intact_keys;
 pub use index::KeyBudget;
-pub(crate) use rule::DedupRule;
+pub(crate) use reconfigure::DedupIndexes;
 
 /// Largest number of keys for which room is reserved before a batch is decoded, since its header may claim
 /// any number of records.
@@ -89,9 +89,9 @@ pub(crate) struct Dedup {
     changes: u64,
     /// Offset below which the keys are in files (see [`mod@file`]), and where the next ones go.
     saved: Offset,
-    place: Place,
+    file_position: FilePosition,
     /// Where the next keys are read from a file, and the segment whose file has no more.
-    reading: Place,
+    reading: FilePosition,
     without_file: Option<u64>,
     /// Start of the first damaged range whose keys are missing. No later keys are saved.
     skipped_from: Option<Offset>,
@@ -134,15 +134,15 @@ pub(crate) fn for_each_key(
 impl Dedup {
     fn new(config: DedupConfig, next: Offset, budget: Arc<KeyBudget>) -> Dedup {
         let index = Index::new(config.window_ms, budget);
-        let place = Place::default();
-        let reading = Place::default();
+        let file_position = FilePosition::default();
+        let reading = FilePosition::default();
         Dedup {
             config,
             index,
             next,
             changes: 0,
             saved: next,
-            place,
+            file_position,
             reading,
             without_file: None,
             skipped_from: None,
@@ -164,9 +164,9 @@ impl Dedup {
     }
 
     /// Forgets keys that are older than the window, if the time is known.
-    pub(crate) fn expire(&mut self, now_ms: i64) {
-        if now_ms != TIME_UNKNOWN {
-            self.index.expire(now_ms);
+    pub(crate) fn expire(&mut self, wall_ms: i64) {
+        if wall_ms != TIME_UNKNOWN {
+            self.index.expire(wall_ms);
         }
     }
 
@@ -177,33 +177,33 @@ impl Dedup {
         secret: Uuid,
         batches: &Bytes,
         headers: &[BatchHeader],
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
     ) {
         if self.next == headers[0].base_offset() {
-            self.expire(now_ms);
+            self.expire(wall_ms);
             let age = |last: Offset| {
                 let at = key_ages.partition_point(|(end, _)| *end <= last.get());
                 key_ages.get(at).map_or(0, |(_, age_ms)| (*age_ms).max(0))
             };
-            self.take(secret, batches, |last| now_ms.saturating_sub(age(last)));
+            self.index_batches(secret, batches, |last| wall_ms.saturating_sub(age(last)));
         }
     }
 
     /// Indexes whole batches, of which the first may begin before `next`. `time_of` maps the last offset of a
     /// batch to its time.
-    fn take(&mut self, secret: Uuid, batches: &Bytes, time_of: impl Fn(Offset) -> i64) {
+    fn index_batches(&mut self, secret: Uuid, batches: &Bytes, time_of: impl Fn(Offset) -> i64) {
         let mut at = 0;
         for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
             let whole = batches.slice(at..at + batch.len());
             at += batch.len();
-            let now_ms = time_of(header.last_offset());
+            let wall_ms = time_of(header.last_offset());
             let next = self.next;
             self.index.begin(usize::try_from(header.count()).unwrap_or(0).min(KEYS_RESERVED_MAX));
             // A key that is still indexed had outlived its window on the leader, which accepted it again.
             for_each_key(&self.config, secret, &whole, |offset, hash| {
                 if offset >= next {
-                    self.index.push(hash, offset, now_ms);
+                    self.index.push(hash, offset, wall_ms);
                 }
             });
             self.index.end();

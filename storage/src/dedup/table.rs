@@ -13,7 +13,7 @@
 //! Invariants: a number is found between its tag's home and the first line with an empty slot; tag 0 marks an
 //! empty slot and is never stored; at least a quarter of the slots are empty, or there are no lines.
 //!
-//! The table is our own because a lookup in hashbrown would read two cache lines.
+//! The table is a custom one because a lookup in hashbrown would read two cache lines.
 
 /// Slots per line.
 const SLOTS: usize = 8;
@@ -29,7 +29,7 @@ struct Line {
     numbers: [u32; SLOTS],
 }
 
-/// The hash table: see the module.
+/// A hash table from tags to the numbers of entries.
 #[derive(Debug, Default)]
 pub struct Table {
     lines: Vec<Line>,

@@ -1,4 +1,4 @@
-//! Errors of both disks, which name the operation and the path and keep the kind of their cause.
+//! Errors of the real and the simulated disk, which name the operation and the path and keep the kind of their cause.
 
 use std::fmt;
 use std::io;
@@ -50,7 +50,7 @@ const OF_DEVICES: &[i32] = &[
 
 /// The system's error number behind the operation and path.
 fn system_code(error: &io::Error) -> Option<i32> {
-    let source = error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>());
+    let source = error.get_ref().and_then(|state| state.downcast_ref::<Failure>());
     source.map_or(error, |failure| &failure.source).raw_os_error()
 }
 
@@ -59,14 +59,14 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(system_code(error), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Whether this error of a disk operation is one of the device or the file system. For a read, it means that the bytes
-/// were not returned; they are lost only if that lasts.
+/// Whether this error of a disk operation comes from the device or the file system. For a read, it means that the bytes
+/// were not returned; they are lost only if the error persists.
 pub fn is_device_error(error: &io::Error) -> bool {
     system_code(error).is_some_and(|code| OF_DEVICES.contains(&code))
 }
 
 /// Whether the same read may succeed a moment later.
-pub fn may_pass(error: &io::Error) -> bool {
+pub fn is_transient(error: &io::Error) -> bool {
     let scarce = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EAGAIN, libc::ENOBUFS];
     is_device_error(error) || system_code(error).is_some_and(|code| scarce.contains(&code))
 }
@@ -97,9 +97,9 @@ mod tests {
             (libc::EACCES, false, false),
         ] {
             let error = failure(code);
-            assert_eq!((is_device_error(&error), may_pass(&error)), (unreadable, passes), "{error}");
+            assert_eq!((is_device_error(&error), is_transient(&error)), (unreadable, passes), "{error}");
         }
-        assert!(!may_pass(&failed("read", Path::new("/file"), io::ErrorKind::UnexpectedEof)));
+        assert!(!is_transient(&failed("read", Path::new("/file"), io::ErrorKind::UnexpectedEof)));
     }
 
     #[test]

@@ -12,13 +12,13 @@
 
 mod block_buffer;
 mod failure;
-mod patience;
 mod pending;
 mod pinned;
 mod real;
+mod retry;
 pub mod sim;
 mod spare;
-mod sync_turns;
+mod sync_lock;
 mod syncfs;
 mod watchdog;
 
@@ -29,12 +29,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use block_buffer::BlockBuffer;
-pub use failure::{is_device_error, is_out_of_descriptors, may_pass};
-pub use patience::{PatientReads, ReadAround};
+pub use failure::{is_device_error, is_out_of_descriptors, is_transient};
 pub use pending::{DiskCondition, LENGTHY_FACTOR, PendingOperation, ReadFailure};
 pub(crate) use pinned::PINNED_BYTES_MAX;
-pub use pinned::Pinned;
+pub use pinned::PinnedBytes;
 pub use real::RealDisk;
+pub use retry::{PartialRead, RetryingReads};
 pub use sim::SimDisk;
 pub use watchdog::{OnStall, StallAlarm, Watchdog};
 
@@ -179,7 +179,7 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Pins up to `len` bytes; none at the end of the file. While they are pinned, reads return the same bytes. They
     /// outlive the file, but a write to their range may change them, and so may [`DiskFile::set_len`].
-    fn pin(&self, _len: usize, _offset: u64) -> io::Result<Pinned> {
+    fn pin(&self, _len: usize, _offset: u64) -> io::Result<PinnedBytes> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Truncates the file to `len` or a little more, without changing bytes that are pinned or that a socket has yet to
@@ -200,8 +200,8 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     fn write_back(&self, offset: u64, len: u64) -> io::Result<()> {
         self.start_write_back(offset, len)
     }
-    /// Whether the file system has found a place on the device for these bytes. To be asked after a sync: ext4 drops dirty
-    /// pages for which it finds none, and the sync succeeds.
+    /// Whether the file system has allocated blocks on the device for these bytes. Call it after a sync: ext4 drops
+    /// dirty pages for which it finds none, and the sync succeeds.
     fn is_allocated(&self, _range: Range<u64>) -> io::Result<bool> {
         Ok(true)
     }

@@ -1,7 +1,7 @@
 //! Operations of the real disk that have begun and not returned. A disk that hangs returns no error: the thread
-//! waits in the kernel, and only another one can tell.
+//! waits in the kernel, and only another thread can notice that.
 //!
-//! Each thread has one place for the operation that it is in, so that beginning and ending one costs two
+//! Each thread has one slot for its current operation, so that beginning and ending an operation costs two
 //! uncontended locks. There is one list for the process, because the threads belong to it.
 
 use parking_lot::Mutex;
@@ -20,8 +20,7 @@ pub struct PendingOperation {
     /// A verb, as in "cannot write".
     pub operation: &'static str,
     pub path: Arc<Path>,
-    /// Time for which it has been in progress. That of an operation that may take long is divided by what it may
-    /// take longer than others.
+    /// Time for which it has been in progress. For a lengthy operation it is divided by `LENGTHY_FACTOR`.
     pub weight: Duration,
     /// Time for which it has been in progress.
     pub lasted: Duration,
@@ -45,19 +44,19 @@ pub struct DiskCondition {
 }
 
 #[derive(Debug)]
-struct Begun {
+struct StartedOperation {
     operation: &'static str,
     path: Arc<Path>,
     at: Duration,
     lengthy: bool,
 }
 
-type Place = Mutex<Option<Begun>>;
+type ThreadSlot = Mutex<Option<StartedOperation>>;
 
 /// Operations of a set of threads.
 #[derive(Debug)]
 struct Operations {
-    places: Mutex<Vec<Weak<Place>>>,
+    slots: Mutex<Vec<Weak<ThreadSlot>>>,
     read_failure: Mutex<Option<(String, Duration)>>,
 }
 
@@ -65,32 +64,37 @@ struct Operations {
 static OPERATIONS: Operations = Operations::new();
 
 thread_local! {
-    static PLACE: OnceCell<Arc<Place>> = const { OnceCell::new() };
+    static SLOT: OnceCell<Arc<ThreadSlot>> = const { OnceCell::new() };
 }
 
-/// An operation of this thread, until it is dropped.
+/// Marks an operation of this thread as in progress until it is dropped.
 #[derive(Debug)]
-pub(super) struct InProgress(Option<Arc<Place>>);
+pub(super) struct OperationGuard(Option<Arc<ThreadSlot>>);
 
-impl Drop for InProgress {
+impl Drop for OperationGuard {
     fn drop(&mut self) {
-        if let Some(place) = &self.0 {
-            *place.lock() = None;
+        if let Some(slot) = &self.0 {
+            *slot.lock() = None;
         }
     }
 }
 
 /// Notes that this thread begins an operation. `now` is the time of the disk's clock.
-pub(super) fn begin(operation: &'static str, path: &Arc<Path>, lengthy: bool, now: Duration) -> InProgress {
-    let begun = Begun { operation, path: path.clone(), at: now, lengthy };
-    let place = PLACE.try_with(|place| enter(place.get_or_init(|| OPERATIONS.add_thread()), begun));
-    // Without a place the thread is about to end.
-    place.unwrap_or(InProgress(None))
+pub(super) fn begin(
+    operation: &'static str,
+    path: &Arc<Path>,
+    lengthy: bool,
+    now: Duration,
+) -> OperationGuard {
+    let started = StartedOperation { operation, path: path.clone(), at: now, lengthy };
+    let slot = SLOT.try_with(|slot| enter(slot.get_or_init(|| OPERATIONS.add_thread()), started));
+    // Without a slot the thread is about to end.
+    slot.unwrap_or(OperationGuard(None))
 }
 
-fn enter(place: &Arc<Place>, begun: Begun) -> InProgress {
-    *place.lock() = Some(begun);
-    InProgress(Some(place.clone()))
+fn enter(slot: &Arc<ThreadSlot>, started: StartedOperation) -> OperationGuard {
+    *slot.lock() = Some(started);
+    OperationGuard(Some(slot.clone()))
 }
 
 pub(super) fn read_failed(error: &std::io::Error, now: Duration) {
@@ -103,23 +107,23 @@ pub(super) fn condition(now: Duration) -> DiskCondition {
 
 impl Operations {
     const fn new() -> Self {
-        Operations { places: Mutex::new(Vec::new()), read_failure: Mutex::new(None) }
+        Operations { slots: Mutex::new(Vec::new()), read_failure: Mutex::new(None) }
     }
 
-    /// Returns the place of a new thread. It counts until the thread has dropped it.
-    fn add_thread(&self) -> Arc<Place> {
-        let place = Arc::new(Mutex::new(None));
-        let mut places = self.places.lock();
-        places.retain(|place| place.strong_count() > 0);
-        places.push(Arc::downgrade(&place));
-        place
+    /// Returns the slot of a new thread. The slot stays listed until the thread drops it.
+    fn add_thread(&self) -> Arc<ThreadSlot> {
+        let slot = Arc::new(Mutex::new(None));
+        let mut slots = self.slots.lock();
+        slots.retain(|slot| slot.strong_count() > 0);
+        slots.push(Arc::downgrade(&slot));
+        slot
     }
 
     fn condition(&self, now: Duration) -> DiskCondition {
-        let places: Vec<Arc<Place>> = self.places.lock().iter().filter_map(Weak::upgrade).collect();
-        let pending = places.iter().filter_map(|place| {
-            let place = place.lock();
-            let Begun { operation, path, at, lengthy } = place.as_ref()?;
+        let slots: Vec<Arc<ThreadSlot>> = self.slots.lock().iter().filter_map(Weak::upgrade).collect();
+        let pending = slots.iter().filter_map(|slot| {
+            let slot = slot.lock();
+            let StartedOperation { operation, path, at, lengthy } = slot.as_ref()?;
             let lasted = now.saturating_sub(*at);
             let weight = if *lengthy { lasted / LENGTHY_FACTOR } else { lasted };
             Some(PendingOperation { operation, path: path.clone(), weight, lasted })
@@ -146,8 +150,8 @@ mod tests {
         let sync = path("/sync");
         let write = path("/write");
         let begin = |operation, path: &Arc<Path>, lengthy, at| {
-            let place = operations.add_thread();
-            enter(&place, Begun { operation, path: path.clone(), at: seconds(at), lengthy })
+            let slot = operations.add_thread();
+            enter(&slot, StartedOperation { operation, path: path.clone(), at: seconds(at), lengthy })
         };
         let longest = |now| operations.condition(seconds(now)).longest.map(|longest| longest.path);
         assert_eq!(longest(2_000), None);
@@ -165,7 +169,7 @@ mod tests {
     fn an_operation_of_this_thread_is_in_the_list_of_the_process() {
         let writing = begin("write", &Arc::from(Path::new("/file")), false, Duration::ZERO);
         let own = writing.0.as_ref().unwrap();
-        let known: Vec<Arc<Place>> = OPERATIONS.places.lock().iter().filter_map(Weak::upgrade).collect();
-        assert!(known.iter().any(|place| Arc::ptr_eq(place, own)));
+        let known: Vec<Arc<ThreadSlot>> = OPERATIONS.slots.lock().iter().filter_map(Weak::upgrade).collect();
+        assert!(known.iter().any(|slot| Arc::ptr_eq(slot, own)));
     }
 }

@@ -9,30 +9,30 @@ use std::io::{self, PipeReader, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
-/// Largest size of one [`Pinned`]: the default of `fs.pipe-max-size`.
+/// Largest size of one [`PinnedBytes`]: the default of `fs.pipe-max-size`.
 pub(crate) const PINNED_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes from [`DiskFile::pin`](super::DiskFile::pin). They can be sent once.
 #[derive(Debug)]
-pub struct Pinned {
+pub struct PinnedBytes {
     /// `None` if the bytes are in `memory`.
     pipe: Option<PipeReader>,
     memory: Bytes,
     /// Number of unsent bytes. The pipe or the memory may have more, which must not be sent.
     len: usize,
-    /// See [`Pinned::counted_by`].
+    /// See [`PinnedBytes::counted_by`].
     _count: Option<Arc<()>>,
 }
 
-impl Pinned {
+impl PinnedBytes {
     /// Wraps a copy of the bytes, for a disk without a page cache.
     pub(super) fn in_memory(memory: Bytes) -> Self {
-        Pinned { pipe: None, len: memory.len(), memory, _count: None }
+        PinnedBytes { pipe: None, len: memory.len(), memory, _count: None }
     }
 
     /// Holds a reference whose count bounds the number of pipes.
     pub(crate) fn counted_by(self, count: Arc<()>) -> Self {
-        Pinned { _count: Some(count), ..self }
+        PinnedBytes { _count: Some(count), ..self }
     }
 
     /// Keeps at most the first `len` bytes.
@@ -78,7 +78,7 @@ impl Pinned {
 
 #[cfg(target_os = "linux")]
 pub(super) mod linux {
-    use super::{PINNED_BYTES_MAX, Pinned};
+    use super::{PINNED_BYTES_MAX, PinnedBytes};
     use bytes::Bytes;
     use std::fs::File;
     use std::io;
@@ -91,7 +91,7 @@ pub(super) mod linux {
     }
 
     /// Moves up to `len` bytes into a new pipe.
-    pub fn pin(file: &File, len: usize, mut offset: libc::loff_t) -> io::Result<Pinned> {
+    pub fn pin(file: &File, len: usize, mut offset: libc::loff_t) -> io::Result<PinnedBytes> {
         let (reader, writer) = io::pipe()?;
         let pipe = writer.as_raw_fd();
         // A part of a page takes the room of a whole one.
@@ -112,7 +112,7 @@ pub(super) mod linux {
             )
         };
         let len = usize::try_from(moved).map_err(|_| io::Error::last_os_error())?;
-        Ok(Pinned { pipe: Some(reader), memory: Bytes::new(), len, _count: None })
+        Ok(PinnedBytes { pipe: Some(reader), memory: Bytes::new(), len, _count: None })
     }
 
     /// Rounds `position` up, so that it is inside no folio, the unit of the page cache.

@@ -2,14 +2,14 @@
 //! `sync_file_range`, `flock`, `splice`, `O_DIRECT`.
 
 use super::failure::{failed, is_device_error};
-use super::pending::{self, InProgress};
+use super::pending::{self, OperationGuard};
 #[cfg(target_os = "linux")]
-use super::pinned::{self, Pinned};
-use super::spare::{Access, Spares};
-use super::sync_turns::SyncTurns;
+use super::pinned::{self, PinnedBytes};
+use super::spare::{Access, SpareDescriptors};
+use super::sync_lock::SyncLock;
 #[cfg(target_os = "linux")]
 use super::syncfs::is_ext4;
-use super::syncfs::{Watched, is_syncfs_reliable, sync_tree, syncfs};
+use super::syncfs::{WatchedFilesystem, is_syncfs_reliable, sync_tree, syncfs};
 use super::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub struct RealDisk {
     /// Directories whose file systems are watched for write errors. The kernel reports an error once to every
     /// open descriptor, and to a descriptor opened later only if the error was not reported to any before. So
     /// these stay open.
-    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
+    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<WatchedFilesystem>>>>,
 }
 
 impl RealDisk {
@@ -51,7 +51,7 @@ fn file_offset(offset: u64) -> io::Result<libc::off_t> {
 }
 
 /// Descriptors for the files that a node must be able to open, whatever its clients hold open.
-static SPARES: Spares = Spares::new();
+static SPARES: SpareDescriptors = SpareDescriptors::new();
 
 // The only place that opens files. The same lint keeps all other code from doing so.
 #[allow(clippy::disallowed_methods)]
@@ -67,12 +67,12 @@ fn now() -> Duration {
 }
 
 /// Notes that this thread is in an operation, until the result is dropped.
-fn begin(operation: &'static str, path: &Path) -> InProgress {
+fn begin(operation: &'static str, path: &Path) -> OperationGuard {
     pending::begin(operation, &Arc::from(path), false, now())
 }
 
 /// Like [`begin`], for an operation that may have much to do.
-fn begin_lengthy(operation: &'static str, path: &Path) -> InProgress {
+fn begin_lengthy(operation: &'static str, path: &Path) -> OperationGuard {
     pending::begin(operation, &Arc::from(path), true, now())
 }
 
@@ -193,7 +193,9 @@ impl Disk for RealDisk {
         let watched = self.watched.lock().get(path).cloned();
         let watched = match watched {
             Some(watched) => watched,
-            None => Arc::new(Watched::new(open_directory(path).map_err(|e| failed("open", path, e))?)),
+            None => {
+                Arc::new(WatchedFilesystem::new(open_directory(path).map_err(|e| failed("open", path, e))?))
+            }
         };
         watched.sync(|file| match is_syncfs_reliable(file) {
             true => syncfs(file).map_err(|e| failed("syncfs", path, e)),
@@ -215,7 +217,7 @@ impl Disk for RealDisk {
 
     fn watch_filesystem(&self, path: &Path) -> io::Result<()> {
         let file = open_directory(path).map_err(|e| failed("open", path, e))?;
-        self.watched.lock().entry(path.to_owned()).or_insert_with(|| Arc::new(Watched::new(file)));
+        self.watched.lock().entry(path.to_owned()).or_insert_with(|| Arc::new(WatchedFilesystem::new(file)));
         Ok(())
     }
 
@@ -281,29 +283,29 @@ struct RealFile {
     path: Arc<Path>,
     /// Whether writes bypass the page cache.
     direct: AtomicBool,
-    syncs: SyncTurns,
+    syncs: SyncLock,
 }
 
 impl RealFile {
     fn new(file: File, path: &Path, is_direct: bool) -> Self {
-        RealFile { file, path: path.into(), direct: AtomicBool::new(is_direct), syncs: SyncTurns::default() }
+        RealFile { file, path: path.into(), direct: AtomicBool::new(is_direct), syncs: SyncLock::default() }
     }
 
     fn failed(&self, operation: &'static str) -> impl FnOnce(io::Error) -> io::Error {
         move |source| failed(operation, &self.path, source)
     }
 
-    fn begin(&self, operation: &'static str) -> InProgress {
+    fn begin(&self, operation: &'static str) -> OperationGuard {
         pending::begin(operation, &self.path, false, now())
     }
 
     /// Reads may take long: a device retries those of a bad sector for minutes. Meanwhile its other operations show whether
     /// it hangs.
-    fn begin_read(&self) -> InProgress {
+    fn begin_read(&self) -> OperationGuard {
         pending::begin("read", &self.path, true, now())
     }
 
-    /// The error of a failed read. One of the device is noted, because it says something about the disk.
+    /// The error of a failed read. An error of the device is recorded in the condition of the disk.
     fn read_failed(&self, source: io::Error) -> io::Error {
         let error = failed("read", &self.path, source);
         if is_device_error(&error) {
@@ -428,7 +430,7 @@ impl DiskFile for RealFile {
     }
 
     #[cfg(target_os = "linux")]
-    fn pin(&self, len: usize, offset: u64) -> io::Result<Pinned> {
+    fn pin(&self, len: usize, offset: u64) -> io::Result<PinnedBytes> {
         let _in_progress = self.begin_read();
         pinned::linux::pin(&self.file, len, file_offset(offset)?).map_err(self.failed("splice"))
     }
@@ -518,7 +520,8 @@ impl DiskFile for RealFile {
         if range.is_empty() || !is_ext4(&self.file) {
             return Ok(true);
         }
-        // SAFETY: a plain system call on a descriptor that is open. It moves the position of the file, which nobody uses.
+        // SAFETY: a plain system call on a descriptor that is open. It moves the position of the file, which is never
+        // used.
         let hole = unsafe { libc::lseek(self.file.as_raw_fd(), file_offset(range.start)?, libc::SEEK_HOLE) };
         Ok(u64::try_from(hole).is_ok_and(|hole| hole >= range.end))
     }

@@ -16,11 +16,11 @@ pub(super) enum Access {
 }
 
 #[derive(Debug)]
-pub(super) struct Spares(Mutex<Vec<OwnedFd>>);
+pub(super) struct SpareDescriptors(Mutex<Vec<OwnedFd>>);
 
-impl Spares {
+impl SpareDescriptors {
     pub const fn new() -> Self {
-        Spares(Mutex::new(Vec::new()))
+        SpareDescriptors(Mutex::new(Vec::new()))
     }
 
     /// Opens a file, if necessary and allowed with a descriptor from the reserve. Later calls fill the reserve
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_file_is_opened_with_a_descriptor_from_the_reserve() {
-        let spares = Spares::new();
+        let spares = SpareDescriptors::new();
         let missing = Cell::new(0);
         let open = || match missing.get() {
             0 => Ok(()),

@@ -1,7 +1,7 @@
 //! Syncing a whole file system, and where one call does that reliably.
 
 use super::real::{check, open_directory};
-use super::sync_turns::SyncTurns;
+use super::sync_lock::SyncLock;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -14,18 +14,18 @@ const RELIABLE_SYNCFS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010
 
 /// An open directory through which its file system is synced.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedFilesystem {
     directory: File,
-    turns: SyncTurns,
+    sync_lock: SyncLock,
 }
 
-impl Watched {
+impl WatchedFilesystem {
     pub fn new(directory: File) -> Self {
-        Watched { directory, turns: SyncTurns::default() }
+        WatchedFilesystem { directory, sync_lock: SyncLock::default() }
     }
 
     pub fn sync(&self, sync: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        self.turns.run(|| sync(&self.directory))
+        self.sync_lock.run(|| sync(&self.directory))
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn an_error_that_one_sync_has_received_fails_the_next_ones_too() {
         let dir = tempfile::tempdir().expect("a directory");
-        let watched = Watched::new(open_directory(dir.path()).expect("it opens"));
+        let watched = WatchedFilesystem::new(open_directory(dir.path()).expect("it opens"));
         watched.sync(|_| Ok(())).expect("it syncs");
         assert!(watched.sync(|_| Err(io::Error::other("a write failed"))).is_err());
         assert_eq!(watched.sync(|_| Ok(())).expect_err("it stays").to_string(), "a write failed");

@@ -1,5 +1,5 @@
-//! Ends a process whose disk hangs. A write or sync that does not return holds locks, keeps the node's threads
-//! and lets everybody else wait; its peers can take over only when they see the process end.
+//! Ends a process whose disk hangs. A write or sync that does not return holds locks, occupies the node's threads and
+//! blocks all other work; the node's peers can take over only when they see the process end.
 
 use super::Disk;
 use crate::worker::{Worker, WorkerHost};
@@ -17,7 +17,7 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// Starts the watchdog, unless the disk does not know its operations in progress. `limit` is the longest time
-    /// that an operation may take; those that may have much to do get ten times as long.
+    /// that an operation may take; lengthy operations get ten times as long.
     pub fn start(disk: Arc<dyn Disk>, limit: Duration, host: &dyn WorkerHost) {
         if disk.condition().is_some() {
             host.spawn(Box::new(Watchdog { disk, limit }));
@@ -57,7 +57,7 @@ impl Worker for Watchdog {
 pub type OnStall = Box<dyn Fn() -> bool + Send>;
 
 /// Calls a function while an operation does not return, until the function says that it is done. It runs on its
-/// own thread, because the others may be those that wait.
+/// own thread, because all other threads may be blocked.
 pub struct StallAlarm {
     disk: Arc<dyn Disk>,
     limit: Duration,

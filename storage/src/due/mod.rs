@@ -2,14 +2,14 @@
 //!
 //! Every replica copies the times from its records into a [`mod@file`] beside each segment, in the
 //! background. Appends do nothing for it, and no time stays in memory. A search reads a file as far as it is
-//! intact and matches the log, and the records from there on. So its answer never depends on the files, only
-//! its speed.
+//! intact and matches the log, and the records from there on. So the files affect only the speed of a search, never its
+//! result.
 
 mod file;
 
 use crate::disk::{DiskFile, OpenMode};
 use crate::error::ReadError;
-use crate::log::{ATTEMPTS, DECOMPRESSED_MAX, Inner, PartitionLog, kept_changing};
+use crate::log::{ATTEMPTS, DECOMPRESSED_MAX, LogState, PartitionLog, kept_changing};
 use crate::segment::{Segment, due_name, log_dir};
 use file::Chunk;
 use std::io::{self, IoSlice};
@@ -24,7 +24,7 @@ const DECODED_BYTES: usize = 8 << 20;
 /// Growth of the active segment that is worth a chunk. Smaller chunks would slow the search down.
 const UNSAVED_BYTES: u64 = 128 << 10;
 
-/// The answer of [`PartitionLog::due_after`].
+/// The result of [`PartitionLog::due_after`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueScan {
     /// Delivery time in ms and offset of the earliest matching records, sorted.
@@ -97,16 +97,16 @@ impl PartitionLog {
         limit: usize,
     ) -> Result<DueScan, ReadError> {
         for _ in 0..ATTEMPTS {
-            let inner = self.lock();
-            inner.usable()?;
-            let offsets = offsets.start.max(inner.start)..offsets.end;
-            if inner.config.delay_max_ms <= 0 || offsets.is_empty() {
+            let state = self.lock();
+            state.usable()?;
+            let offsets = offsets.start.max(state.start)..offsets.end;
+            if state.config.delay_max_ms <= 0 || offsets.is_empty() {
                 return Ok(DueScan::default());
             }
             let overlaps = |segment: &&Segment| segment.end > offsets.start && segment.base < offsets.end;
-            let segments: Vec<Segment> = inner.segments.iter().filter(overlaps).copied().collect();
-            let truncations = inner.truncations;
-            drop(inner);
+            let segments: Vec<Segment> = state.segments.iter().filter(overlaps).copied().collect();
+            let truncations = state.truncations;
+            drop(state);
             let cutoff = (i64::MAX, Offset::ZERO);
             let mut search = Search { after, limit, cutoff, found: DueScan::default() };
             match segments.iter().try_for_each(|segment| self.search_times(segment, &offsets, &mut search)) {
@@ -161,11 +161,11 @@ impl PartitionLog {
     /// # Errors
     /// If the records cannot be read or the file cannot be written. Searches then read the records.
     pub fn save_due_times(self: &Arc<Self>) -> Result<bool, ReadError> {
-        let inner = self.lock();
-        let Some((segment, offsets)) = inner.unsaved_times() else { return Ok(false) };
-        let before = inner.saved_times;
-        let truncations = inner.truncations;
-        drop(inner);
+        let state = self.lock();
+        let Some((segment, offsets)) = state.unsaved_times() else { return Ok(false) };
+        let before = state.saved_times;
+        let truncations = state.truncations;
+        drop(state);
         let failed = |error: io::Error| ReadError::Failed(error.to_string());
         let file = self.open_times(&segment, OpenMode::ReadWriteCreate).map_err(failed)?;
         let position = if before.number == segment.number { before.position } else { 0 };
@@ -183,10 +183,10 @@ impl PartitionLog {
                 (end, position + bytes.len() as u64)
             }
         };
-        let mut inner = self.lock();
-        if (inner.saved_times, inner.truncations) == (before, truncations) {
+        let mut state = self.lock();
+        if (state.saved_times, state.truncations) == (before, truncations) {
             let resume_bytes = if end < segment.end { 0 } else { segment.bytes + UNSAVED_BYTES };
-            inner.saved_times = SavedTimes { end, number: segment.number, position, resume_bytes };
+            state.saved_times = SavedTimes { end, number: segment.number, position, resume_bytes };
         }
         // Records that arrived meanwhile wait for the next time, so that a busy log does not delay others.
         Ok(end < offsets.end || segment.closed)
@@ -239,7 +239,7 @@ impl PartitionLog {
     }
 }
 
-impl Inner {
+impl LogState {
     /// Makes the next saves check the files again, from the segment of `offset` on.
     pub(crate) fn check_times_from(&mut self, offset: Offset) {
         if offset < self.saved_times.end {
@@ -257,8 +257,8 @@ impl Inner {
         }
         let saved = self.saved_times;
         let mut from = self.saved_times.end.max(self.start);
-        // A file has no gaps, so the rest of a segment waits for the repair of its hole.
-        while self.damage.after(from).first().is_some_and(|hole| hole.from.offset <= from) {
+        // A file has no gaps, so the rest of a segment waits for the repair of its damaged range.
+        while self.damage.after(from).first().is_some_and(|range| range.from.offset <= from) {
             from = self.segment_of(from)?.end;
         }
         let segment = self.segments.get(self.segments.partition_point(|segment| segment.end <= from))?;

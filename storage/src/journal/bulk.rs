@@ -13,11 +13,11 @@
 //! bytes per byte, and take half the CPU time. The price is that these bytes have no second copy on the node. The sync
 //! must reach the disk and report every error, so bulk goes to the segments only where `disk/syncfs.rs` trusts it.
 
-use super::choice::{BacklogDetector, Load, TargetChooser};
 use super::format::CommitTarget;
 use super::segment_sync::{SegmentSync, SyncScope};
+use super::target_chooser::{BacklogDetector, GroupLoad, TargetChooser};
 use super::{PART_BYTES, ReleasedPart};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::worker::Worker;
 use std::io;
 use std::sync::Arc;
@@ -45,20 +45,20 @@ enum Step {
 
 #[derive(Debug)]
 pub struct BulkWorker {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     chooser: TargetChooser,
     backlog: BacklogDetector,
     step: Option<Step>,
 }
 
 impl BulkWorker {
-    pub fn new(shared: Arc<Shared>) -> Self {
+    pub fn new(shared: Arc<StoreState>) -> Self {
         let chooser = TargetChooser::new(shared.config.commit_mode);
         BulkWorker { shared, chooser, backlog: BacklogDetector::default(), step: None }
     }
 
     /// Chooses the target of the next step. `None`: there is no choice, so the bytes go to the journal.
-    fn choose(&mut self, held: Load) -> Option<CommitTarget> {
+    fn choose(&mut self, held: GroupLoad) -> Option<CommitTarget> {
         let is_backlog = self.backlog.observe(held, held.bytes.saturating_sub(PART_BYTES));
         if !self.shared.allows_segment_commits() {
             return None;
@@ -91,7 +91,7 @@ impl BulkWorker {
     }
 
     /// The time for which held appends wait for a sync of this size.
-    fn hedge_delay(&self, load: Load) -> Duration {
+    fn hedge_delay(&self, load: GroupLoad) -> Duration {
         if self.chooser.is_probing() {
             // A probe must not delay any append.
             return Duration::ZERO;
@@ -152,7 +152,7 @@ impl Worker for BulkWorker {
 }
 
 /// Releases all appends that are held now, so that they have their sequence numbers. An error is fatal.
-pub fn release_held(shared: &Shared) -> io::Result<()> {
+pub fn release_held(shared: &StoreState) -> io::Result<()> {
     let before = shared.journal.next_ticket();
     while let Some(sync) = shared.journal.next_sync(before) {
         // A checkpoint of few files must not wait for the writes of other programs.

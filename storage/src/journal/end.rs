@@ -26,8 +26,8 @@
 //! comparison with other replicas finds such a loss.
 
 use super::JOURNAL;
-use crate::disk::{BLOCK, Disk, DiskFile, OpenMode, PatientReads, is_device_error};
-use crate::shared::Shared;
+use crate::disk::{BLOCK, Disk, DiskFile, OpenMode, RetryingReads, is_device_error};
+use crate::shared::StoreState;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl JournalEnd {
     /// Reads the file at startup, and retries failed reads.
     pub fn find(
         disk: &dyn Disk,
-        reads: &PatientReads,
+        reads: &RetryingReads,
         root: &Path,
         directory: Uuid,
     ) -> io::Result<StoredEnd> {
@@ -126,7 +126,7 @@ pub struct EndFile {
 }
 
 impl EndFile {
-    pub fn advance(&mut self, shared: &Shared, end: JournalEnd) -> io::Result<()> {
+    pub fn advance(&mut self, shared: &StoreState, end: JournalEnd) -> io::Result<()> {
         assert!(end.generation >= self.end.generation, "the durable end never returns to an earlier file");
         self.end = end;
         let is_new = self.file.is_none();
@@ -150,12 +150,12 @@ impl EndFile {
     }
 
     /// Replaces a file that is missing or damaged.
-    pub fn rewrite(&mut self, shared: &Shared) -> io::Result<()> {
+    pub fn rewrite(&mut self, shared: &StoreState) -> io::Result<()> {
         self.file = None;
         self.advance(shared, self.end)
     }
 
-    fn write(&mut self, shared: &Shared) -> io::Result<Arc<dyn DiskFile>> {
+    fn write(&mut self, shared: &StoreState) -> io::Result<Arc<dyn DiskFile>> {
         let file = match self.file.take() {
             Some(file) => file,
             None => shared.disk.open(&JournalEnd::path(&shared.root), OpenMode::ReadWriteCreate)?,

@@ -282,18 +282,18 @@ mod tests {
         for (written, missing_pieces) in [(1, 2), (2 * PIECE_BYTES + 1, 1), (4 * PIECE_BYTES, 1)] {
             let (disk, files) = files_of_three_pieces();
             files.prepare_piece(&disk).unwrap();
-            let begun = files.begin(&disk).unwrap();
-            assert!(!begun.prepared);
-            begun.file.write_all_at(&[IoSlice::new(&vec![7; written as usize])], 0).unwrap();
-            begun.file.sync_data().unwrap();
+            let started = files.begin(&disk).unwrap();
+            assert!(!started.prepared);
+            started.file.write_all_at(&[IoSlice::new(&vec![7; written as usize])], 0).unwrap();
+            started.file.sync_data().unwrap();
 
-            files.recycle_before(begun.generation + 1);
+            files.recycle_before(started.generation + 1);
             for pieces in 1..=missing_pieces {
                 files.prepare_piece(&disk).unwrap();
                 assert_eq!(files.has_prepared(), pieces == missing_pieces);
             }
-            assert_eq!(begun.file.len().unwrap(), written.max(3 * PIECE_BYTES));
-            assert_eq!(begun.file.read_vec_at(1, 0).unwrap(), [7]);
+            assert_eq!(started.file.len().unwrap(), written.max(3 * PIECE_BYTES));
+            assert_eq!(started.file.read_vec_at(1, 0).unwrap(), [7]);
         }
     }
 }

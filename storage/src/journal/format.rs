@@ -8,7 +8,7 @@
 //! group      0   4  magic "SLJG"
 //!            4   4  CRC-32C of bytes 8 to the end of the table
 //!            8   4  version: 1; 2 if an entry refers to bytes in a segment; 3 if a file number is beyond
-//!                   the first range (see [`crate::numbers`])
+//!                   the first range (see [`crate::file_numbers`])
 //!           12   4  entries n, 1 ..= ENTRIES_MAX
 //!           16   8  generation: one use of one file; higher than that of every earlier use of any file
 //!           24   8  number of the group, without gaps over all files
@@ -45,7 +45,7 @@
 use super::checksum;
 pub use crate::disk::BLOCK;
 use crate::disk::BlockBuffer;
-use crate::numbers;
+use crate::file_numbers;
 use bytes::Bytes;
 use std::ops::Range;
 use strandline_record::{Offset, PartitionId, TopicId, TopicPartition, crc32c};
@@ -209,7 +209,7 @@ pub fn encode_group<'a, 'b>(
     let mut payload_bytes = 0;
     let mut version = WITHOUT_REFERENCES;
     for ((entry, target), slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
-        if file_number(&entry.op) >= numbers::COMPACTED {
+        if file_number(&entry.op) >= file_numbers::COMPACTED {
             version = VERSION;
         }
         if let (Op::Append { bytes, .. }, CommitTarget::Segments) = (&entry.op, target) {
@@ -354,7 +354,7 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
     let mut number = [0; 8];
     number[..4].copy_from_slice(&bytes[52..56]);
     number[4..7].copy_from_slice(&bytes[1..4]);
-    let next_number = numbers::read_next(u64::from_le_bytes(number))?;
+    let next_number = file_numbers::read_next(u64::from_le_bytes(number))?;
     let mut payload_bytes = u32::from_le_bytes(field(bytes, 56)) as usize;
     let payload_crc = u32::from_le_bytes(field(bytes, 60));
     if a.get() < 0 {

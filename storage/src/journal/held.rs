@@ -13,8 +13,8 @@
 //! connection, and in the socket buffers between two nodes. It also waits while its replication stream has no room in
 //! the follower's journal, which may happen when a node catches up on many partitions.
 
-use super::target_chooser::GroupLoad;
 use super::segment_sync::{SegmentSync, SyncScope};
+use super::target_chooser::GroupLoad;
 use super::{NewEntry, entry_bytes};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};

@@ -38,7 +38,6 @@
 
 mod bulk;
 mod checksum;
-mod choice;
 mod end;
 mod files;
 pub mod format;
@@ -46,6 +45,7 @@ mod held;
 pub mod reader;
 mod scrub;
 mod segment_sync;
+mod target_chooser;
 mod write_back;
 mod writer;
 
@@ -55,7 +55,6 @@ use crate::lock::Mutex;
 use crate::log::{FlushedEnd, PartitionLog};
 use crate::worker::Waker;
 pub use bulk::{BulkWorker, release_held};
-use choice::Load;
 use end::EndFile;
 pub use end::{JournalEnd, StoredEnd};
 pub use files::{JOURNAL, JournalFiles, list};
@@ -70,6 +69,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use strandline_record::TopicPartition;
+use target_chooser::GroupLoad;
 pub use write_back::WriteBack;
 pub use writer::JournalWriter;
 
@@ -87,7 +87,7 @@ pub struct NewEntry {
     pub op: Op,
     /// The open file through which an append was written.
     pub file: Option<Weak<dyn DiskFile>>,
-    /// See [`Pending::notify`].
+    /// See [`QueuedEntry::notify`].
     pub notify: Option<(Arc<PartitionLog>, FlushedEnd)>,
 }
 
@@ -100,7 +100,7 @@ impl NewEntry {
 
 /// An entry in the queue.
 #[derive(Debug)]
-pub struct Pending {
+pub struct QueuedEntry {
     pub entry: Entry,
     target: CommitTarget,
     /// The log to notify once the entry is durable, with its end at the time of the entry.
@@ -110,7 +110,7 @@ pub struct Pending {
 /// Held appends that have joined the queue with their bytes.
 #[derive(Debug)]
 struct ReleasedPart {
-    load: Load,
+    load: GroupLoad,
     last_seq: u64,
 }
 
@@ -127,7 +127,7 @@ pub struct JournalPosition {
 
 #[derive(Debug)]
 struct State {
-    queue: VecDeque<Pending>,
+    queue: VecDeque<QueuedEntry>,
     /// Bytes that the queue will add to the journal.
     queued_bytes: usize,
     held: HeldAppends,
@@ -156,8 +156,8 @@ impl State {
             CommitMode::Measured => {
                 let is_large = self.held.bytes_of(entry.tp) + bytes.len() >= LARGE_WRITE_BYTES;
                 // Bulk may also be spread over many logs.
-                let is_one_of_many =
-                    bytes.len() >= choice::FILE_BYTES && self.queued_bytes >= choice::BULK_BYTES;
+                let is_one_of_many = bytes.len() >= target_chooser::FILE_BYTES
+                    && self.queued_bytes >= target_chooser::BULK_BYTES;
                 is_large || is_one_of_many
             }
             CommitMode::Journal => false,
@@ -175,7 +175,7 @@ impl State {
         let seq = self.position.next_seq;
         self.position.next_seq += 1;
         self.queued_bytes += format::entry_size(&op, target);
-        self.queue.push_back(Pending { entry: Entry { seq, prev, tp, op }, target, notify });
+        self.queue.push_back(QueuedEntry { entry: Entry { seq, prev, tp, op }, target, notify });
         seq
     }
 
@@ -202,7 +202,7 @@ impl State {
         while bytes < PART_BYTES
             && let Some(append) = self.held.pop_oldest(self.held.next_ticket())
         {
-            bytes += cost(&append.entry.op);
+            bytes += entry_bytes(&append.entry.op);
             self.release(append, CommitTarget::Journal);
         }
         bytes
@@ -249,7 +249,7 @@ impl Journal {
     /// Queues or holds an entry. The caller holds the log's lock, and calls [`Journal::wake`] after releasing it.
     pub fn push(&self, entry: NewEntry) -> Seq {
         let mut state = self.state.lock();
-        state.bytes += cost(&entry.op);
+        state.bytes += entry_bytes(&entry.op);
         if state.must_hold(self.mode, &entry) {
             return state.held.push(entry);
         }
@@ -266,7 +266,7 @@ impl Journal {
         state.release_log(tp, all, CommitTarget::Journal);
     }
 
-    fn held_load(&self) -> Load {
+    fn held_load(&self) -> GroupLoad {
         self.state.lock().held.load()
     }
 
@@ -297,7 +297,7 @@ impl Journal {
         state.awaited_seq = last_seq;
         drop(state);
         self.wake_writer();
-        ReleasedPart { load: Load { bytes, files: 1 }, last_seq }
+        ReleasedPart { load: GroupLoad { bytes, files: 1 }, last_seq }
     }
 
     fn is_durable(&self, part: &ReleasedPart) -> bool {
@@ -390,15 +390,15 @@ impl Journal {
     }
 
     /// Takes queued entries up to these limits; the first entry may exceed them. `now` is the time of the disk's clock.
-    fn take_group(&self, bytes_max: usize, entries_max: usize, now: Duration) -> Vec<Pending> {
+    fn take_group(&self, bytes_max: usize, entries_max: usize, now: Duration) -> Vec<QueuedEntry> {
         let mut state = self.state.lock();
         if state.hedge_at.is_some_and(|at| at <= now) {
             state.release_part();
         }
         let mut bytes = 0;
         let mut count = 0;
-        for pending in state.queue.iter().take(entries_max) {
-            let size = format::entry_size(&pending.entry.op, pending.target);
+        for queued in state.queue.iter().take(entries_max) {
+            let size = format::entry_size(&queued.entry.op, queued.target);
             if count > 0 && bytes + size > bytes_max {
                 break;
             }
@@ -415,7 +415,7 @@ impl Journal {
     }
 
     /// Records that a group from `take_group` is durable.
-    fn mark_durable(&self, group: &[Pending], live: LiveFile) {
+    fn mark_durable(&self, group: &[QueuedEntry], live: LiveFile) {
         let bytes = group_cost(group);
         let mut state = self.state.lock();
         assert_eq!(state.position.generation, live.generation, "checkpoints name the file that is written");
@@ -450,10 +450,10 @@ impl Journal {
 }
 
 /// Size of an entry with its payload, in bytes. The limits on pending bytes use this size.
-pub fn cost(op: &Op) -> usize {
+pub fn entry_bytes(op: &Op) -> usize {
     format::entry_size(op, CommitTarget::Journal)
 }
 
-fn group_cost(group: &[Pending]) -> usize {
-    group.iter().map(|pending| cost(&pending.entry.op)).sum()
+fn group_cost(group: &[QueuedEntry]) -> usize {
+    group.iter().map(|queued| entry_bytes(&queued.entry.op)).sum()
 }

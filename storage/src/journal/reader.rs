@@ -8,7 +8,7 @@
 
 use super::files::{FoundFile, JOURNAL, file_name, list, path};
 use super::format::{self, BLOCK, Entry, GROUP_HEADER_BYTES, GroupHeader, Op, TableEntry};
-use crate::disk::{Disk, DiskFile, OpenMode, PatientReads};
+use crate::disk::{Disk, DiskFile, OpenMode, RetryingReads};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -61,7 +61,7 @@ pub struct ReadEntry {
 /// Finds every group of generation `from_generation` or later.
 pub fn scan(
     disk: &dyn Disk,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     root: &Path,
     directory: Uuid,
     from_generation: u64,
@@ -80,7 +80,7 @@ pub fn scan(
 /// Adds the groups of one file to `groups`. Returns their highest generation, or `None` if replay needs none of them.
 fn scan_file(
     file: &Arc<dyn DiskFile>,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     FoundFile { id, len, .. }: FoundFile,
     directory: Uuid,
     from_generation: u64,
@@ -161,7 +161,7 @@ pub fn retire(disk: &dyn Disk, root: &Path, ids: &[u32]) -> io::Result<()> {
 /// Whether the group has a known version and only its version field is damaged; the checksum decides.
 fn is_damaged_version(
     file: &dyn DiskFile,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     position: u64,
     head: &[u8; GROUP_HEADER_BYTES],
     directory: Uuid,
@@ -191,7 +191,7 @@ fn unknown_version(id: u32, version: u32) -> io::Error {
 
 fn read_table(
     file: &dyn DiskFile,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     position: u64,
     header: &GroupHeader,
 ) -> io::Result<Option<Vec<TableEntry>>> {
@@ -270,7 +270,7 @@ impl JournalScan {
     /// the highest group. That group is then only in the page cache, where its pages are marked clean, so
     /// another sync would do nothing. It is therefore written again first. All earlier groups were durable
     /// before it was written. A group that is unreadable in part was not replayed and stays as it is.
-    pub fn sync(&self, disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<()> {
+    pub fn sync(&self, disk: &dyn Disk, reads: &RetryingReads, root: &Path) -> io::Result<()> {
         if let Some(highest) = self.groups.values().next_back() {
             let file = disk.open(&path(root, highest.id), OpenMode::ReadWrite)?;
             let mut bytes =
@@ -306,7 +306,7 @@ impl JournalScan {
     }
 
     /// Reads the entries of a group, in order. `None`: the group is missing or unreadable.
-    pub fn read(&self, reads: &PatientReads, number: u64) -> io::Result<Option<Vec<ReadEntry>>> {
+    pub fn read(&self, reads: &RetryingReads, number: u64) -> io::Result<Option<Vec<ReadEntry>>> {
         let Some(group) = self.groups.get(&number) else { return Ok(None) };
         let table = read_table(&*group.file, reads, group.position, &group.header)?;
         let Some(table) = table else { return Ok(None) };

@@ -4,7 +4,7 @@
 use super::files::path;
 use super::reader;
 use crate::disk::{OpenMode, is_device_error};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::store::Store;
 use std::io;
 
@@ -55,7 +55,7 @@ impl Store {
 }
 
 /// Checks that the file still has its name and its length. The writer would not notice the loss of either.
-pub fn check_live_file(shared: &Shared) {
+pub fn check_live_file(shared: &StoreState) {
     if let Some(live) = shared.journal.live_file() {
         let checked = check_length(shared, live);
         replace_if_damaged(shared, live, checked);
@@ -64,7 +64,7 @@ pub fn check_live_file(shared: &Shared) {
 
 /// Verifies groups until the cursor reaches the position `until`.
 fn check_groups(
-    shared: &Shared,
+    shared: &StoreState,
     live: LiveFile,
     cursor: &mut JournalCursor,
     until: u64,
@@ -81,13 +81,13 @@ fn check_groups(
     Ok(FileCondition::Intact)
 }
 
-fn check_length(shared: &Shared, live: LiveFile) -> io::Result<FileCondition> {
+fn check_length(shared: &StoreState, live: LiveFile) -> io::Result<FileCondition> {
     let file = shared.disk.open_without_spares(&path(&shared.root, live.id), OpenMode::Read)?;
     if file.len()? >= live.bytes { Ok(FileCondition::Intact) } else { Ok(FileCondition::Damaged) }
 }
 
 /// Makes the writer leave the file and requests a checkpoint, if a check has shown damage.
-fn replace_if_damaged(shared: &Shared, live: LiveFile, checked: io::Result<FileCondition>) {
+fn replace_if_damaged(shared: &StoreState, live: LiveFile, checked: io::Result<FileCondition>) {
     let is_damaged = match checked {
         Ok(FileCondition::Intact) => false,
         Ok(FileCondition::Damaged) => true,

@@ -7,12 +7,12 @@
 //! `syncfs` covers all segments. An `fdatasync` for each of many files with few bytes would halve the throughput, and a
 //! `syncfs` for all bulk would make a small sync behind it take four times as long.
 
-use super::choice::Load;
 use super::held::Ticket;
+use super::target_chooser::GroupLoad;
 use super::writer::Fatal;
 use crate::disk::{DiskFile, is_out_of_descriptors};
 use crate::segment::{LOGS, log_dir};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::io;
 use std::sync::Arc;
 use strandline_record::TopicPartition;
@@ -35,12 +35,12 @@ pub enum SyncScope {
 pub struct SegmentSync {
     pub scope: SyncScope,
     pub before: Ticket,
-    pub load: Load,
+    pub load: GroupLoad,
 }
 
 impl SegmentSync {
     /// Syncs, and releases the covered appends to the journal. An error is fatal.
-    pub fn run(&self, shared: &Shared) -> io::Result<()> {
+    pub fn run(&self, shared: &StoreState) -> io::Result<()> {
         assert!(shared.allows_segment_commits(), "the journal refers to segments only where that is allowed");
         if let Err(error) = self.sync(shared) {
             shared.fail();
@@ -54,7 +54,7 @@ impl SegmentSync {
         Ok(())
     }
 
-    fn sync(&self, shared: &Shared) -> io::Result<()> {
+    fn sync(&self, shared: &StoreState) -> io::Result<()> {
         let SyncScope::File { tp, number, file, from } = &self.scope else {
             return sync_all_segments(shared);
         };
@@ -65,7 +65,7 @@ impl SegmentSync {
 }
 
 /// Syncs the bytes and the names of all segments with one call.
-fn sync_all_segments(shared: &Shared) -> io::Result<()> {
+fn sync_all_segments(shared: &StoreState) -> io::Result<()> {
     shared.disk.sync_filesystem(&shared.root.join(LOGS))
 }
 
@@ -82,7 +82,7 @@ fn write_in_pieces(file: &dyn DiskFile, from: u64) -> io::Result<()> {
 }
 
 /// Makes the path of a segment durable, once for each file.
-fn sync_name(shared: &Shared, tp: TopicPartition, number: u64) -> io::Result<()> {
+fn sync_name(shared: &StoreState, tp: TopicPartition, number: u64) -> io::Result<()> {
     let log = shared.get(tp);
     if let Some(log) = &log
         && log.lock().named_file == Some(number)

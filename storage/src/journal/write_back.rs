@@ -18,14 +18,14 @@
 //! acknowledgements of other topics at each checkpoint. Compaction starts the write-back of each 256 KiB that it
 //! writes.
 
-use super::Pending;
+use super::QueuedEntry;
 use super::format::CommitTarget;
 use crate::disk::BLOCK;
 use crate::files::FileKey;
 use crate::lock::Mutex;
 use crate::log::PartitionLog;
 use crate::page_cache::ColdRange;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::worker::{Waker, Worker, WorkerHost};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -123,7 +123,7 @@ pub struct WriteBack {
 
 impl WriteBack {
     /// Starts the worker.
-    pub fn start(shared: &Arc<Shared>, host: &dyn WorkerHost) -> WriteBack {
+    pub fn start(shared: &Arc<StoreState>, host: &dyn WorkerHost) -> WriteBack {
         // Replicas receive the same bytes at the same time. Different allowances keep their writes apart.
         let allowance_bytes = ALLOWANCE_BYTES + shared.directory_id.as_u64_pair().1 % PIECE_BYTES_MAX;
         let backlog = Arc::new(Mutex::new(Backlog { allowance_bytes, ..Backlog::default() }));
@@ -132,9 +132,9 @@ impl WriteBack {
     }
 
     /// Records the appends of a durable group.
-    pub fn committed(&self, group: &[Pending]) {
+    pub fn committed(&self, group: &[QueuedEntry]) {
         let mut backlog = self.backlog.lock();
-        for Pending { entry, target, notify } in group {
+        for QueuedEntry { entry, target, notify } in group {
             let (Some((number, written)), Some((log, _))) = (entry.op.written(), notify) else { continue };
             match target {
                 CommitTarget::Journal => backlog.add((entry.tp, number), written),
@@ -161,7 +161,7 @@ impl WriteBack {
 /// Runs on its own thread, because megabytes accumulate during a checkpoint or the removal of a file.
 #[derive(Debug)]
 struct WriteBackWorker {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     backlog: Arc<Mutex<Backlog>>,
 }
 

@@ -12,12 +12,12 @@
 use super::files::{PIECE_BYTES, StartedFile};
 use super::format::{self, CommitTarget, Op};
 use super::write_back::WriteBack;
-use super::{JournalEnd, LiveFile, Pending, Seq, group_cost};
+use super::{JournalEnd, LiveFile, QueuedEntry, Seq, group_cost};
 use crate::checkpoint;
 use crate::disk::{BlockBuffer, DiskFile};
 use crate::files::{FileKey, check_kept};
 use crate::log::{FlushedEnd, PartitionLog};
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -58,13 +58,13 @@ struct DurableGroup {
 
 #[derive(Debug)]
 pub struct JournalWriter {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     current: Option<CurrentFile>,
     next_group: u64,
     /// The last group that this writer has made durable.
     last_durable: Option<DurableGroup>,
     /// A group that has left the queue but is not written yet: the disk is full, or `begin` has taken it for the next run.
-    unwritten: Vec<Pending>,
+    unwritten: Vec<QueuedEntry>,
     /// Set by `begin`: the next run writes only `unwritten`.
     is_run_limited: bool,
     /// Buffer for one encoded group.
@@ -76,7 +76,7 @@ pub struct JournalWriter {
 }
 
 impl JournalWriter {
-    pub fn new(shared: Arc<Shared>, next_group: u64, write_back: WriteBack) -> Self {
+    pub fn new(shared: Arc<StoreState>, next_group: u64, write_back: WriteBack) -> Self {
         JournalWriter {
             shared,
             current: None,
@@ -91,12 +91,12 @@ impl JournalWriter {
         }
     }
 
-    fn take_group(&self) -> Vec<Pending> {
+    fn take_group(&self) -> Vec<QueuedEntry> {
         self.shared.journal.take_group(GROUP_BYTES_MAX, format::ENTRIES_MAX, self.shared.disk.clock())
     }
 
     /// Makes a group durable.
-    fn commit(&mut self, group: &[Pending]) -> io::Result<()> {
+    fn commit(&mut self, group: &[QueuedEntry]) -> io::Result<()> {
         self.assert_in_order(group);
         let referenced = referenced_ranges(group);
         for (key, range) in &referenced {
@@ -117,8 +117,8 @@ impl JournalWriter {
     }
 
     /// Writes a group and syncs it.
-    fn write(&mut self, group: &[Pending]) -> io::Result<()> {
-        let entries = group.iter().map(|pending| (&pending.entry, pending.target));
+    fn write(&mut self, group: &[QueuedEntry]) -> io::Result<()> {
+        let entries = group.iter().map(|queued| (&queued.entry, queued.target));
         let size = format::group_size(entries.clone());
         if self.needs_next_file(size) {
             self.start_next_file()?;
@@ -174,7 +174,7 @@ impl JournalWriter {
     }
 
     /// Publishes that a group is durable, before any log is notified.
-    fn record_durable(&mut self, group: &[Pending]) -> io::Result<()> {
+    fn record_durable(&mut self, group: &[QueuedEntry]) -> io::Result<()> {
         let current = self.current.as_ref().expect("a group was written");
         if cfg!(debug_assertions) {
             self.check_invariants(current, group);
@@ -188,7 +188,7 @@ impl JournalWriter {
     }
 
     /// Asserts that a group continues the journal. The counters start at values from the disk, so they may wrap.
-    fn assert_in_order(&self, group: &[Pending]) {
+    fn assert_in_order(&self, group: &[QueuedEntry]) {
         if let Some(durable) = self.last_durable {
             assert_eq!(durable.number.wrapping_add(1), self.next_group, "a group follows a durable group");
             let is_next = durable.last_seq.wrapping_add(1) == group[0].entry.seq;
@@ -203,7 +203,7 @@ impl JournalWriter {
                 "a group has consecutive entries"
             );
         }
-        for Pending { entry, notify, .. } in group {
+        for QueuedEntry { entry, notify, .. } in group {
             if let (Op::Append { end, .. }, Some((_, flushed))) = (&entry.op, notify) {
                 assert_eq!(*end, flushed.end, "an entry flushes no more than it holds");
             }
@@ -211,22 +211,22 @@ impl JournalWriter {
     }
 
     /// Compares a group that has just become durable with the journal's state, its files and the logs.
-    fn check_invariants(&self, current: &CurrentFile, group: &[Pending]) {
+    fn check_invariants(&self, current: &CurrentFile, group: &[QueuedEntry]) {
         let position = self.shared.journal.position();
         assert!(position.first_group < self.next_group, "a checkpoint would lead recovery to this group");
         self.shared.journal_files.check_invariants(current.generation, current.id);
         let mut newest = BTreeMap::new();
-        for Pending { entry, notify, .. } in group {
+        for QueuedEntry { entry, notify, .. } in group {
             assert!(entry.prev < entry.seq && entry.seq < position.next_seq, "sequence numbers rise");
             let previous = newest.insert(entry.tp, entry.seq);
             let continues = previous.is_none_or(|previous| previous == entry.prev);
             assert!(continues || matches!(entry.op, Op::Create { .. }), "the entries of a log form a chain");
             if let (Op::Append { end, .. }, Some((log, flushed))) = (&entry.op, notify) {
-                let inner = log.lock();
-                if let Seq::Known(applied_seq) = inner.applied_seq {
+                let state = log.lock();
+                if let Seq::Known(applied_seq) = state.applied_seq {
                     assert!(entry.seq <= applied_seq, "a log knows its newest entry");
                 }
-                let is_written = inner.truncations != flushed.truncations || *end <= inner.end;
+                let is_written = state.truncations != flushed.truncations || *end <= state.end;
                 assert!(is_written, "a segment has the bytes of each entry");
             }
         }
@@ -234,7 +234,7 @@ impl JournalWriter {
 
     /// Requests one more piece of the next file, but only after a small group. Bulk gains little from a prepared file,
     /// and needs the disk's whole bandwidth.
-    fn request_prepare_if_due(&mut self, group: &[Pending]) {
+    fn request_prepare_if_due(&mut self, group: &[QueuedEntry]) {
         let files = &self.shared.journal_files;
         let current = self.current.as_ref().expect("a group was written");
         let wanted_from =
@@ -252,12 +252,12 @@ impl JournalWriter {
         }
     }
 
-    fn notify(group: Vec<Pending>) {
+    fn notify(group: Vec<QueuedEntry>) {
         // The newest end of each log includes the earlier ones.
         let mut newest: BTreeMap<TopicPartition, (Arc<PartitionLog>, FlushedEnd)> = BTreeMap::new();
-        for pending in group {
-            if let Some((log, flushed)) = pending.notify {
-                newest.insert(pending.entry.tp, (log, flushed));
+        for queued in group {
+            if let Some((log, flushed)) = queued.notify {
+                newest.insert(queued.entry.tp, (log, flushed));
             }
         }
         for (log, flushed) in newest.into_values() {
@@ -267,9 +267,9 @@ impl JournalWriter {
 }
 
 /// Returns the range of each segment file to which a group refers.
-fn referenced_ranges(group: &[Pending]) -> BTreeMap<FileKey, Range<u64>> {
+fn referenced_ranges(group: &[QueuedEntry]) -> BTreeMap<FileKey, Range<u64>> {
     let mut ranges = BTreeMap::new();
-    for Pending { entry, target, .. } in group {
+    for QueuedEntry { entry, target, .. } in group {
         if *target == CommitTarget::Segments
             && let Some((number, written)) = entry.op.written()
         {
@@ -354,7 +354,7 @@ impl Fatal {
     }
 
     pub fn is(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|inner| inner.is::<Fatal>())
+        error.get_ref().is_some_and(|state| state.is::<Fatal>())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Appending: the checks run outside the lock; then follow one write and one journal entry.
 
-use super::{Inner, PartitionLog, StorageFault};
+use super::{LogState, PartitionLog, StorageFault};
 use crate::cache;
 use crate::checkpoint;
 use crate::config::KEYED_DECOMPRESSED_MAX;
@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 use strandline_record::{
     BatchError, BatchHeader, BatchIter, BatchLimits, DecodeLimits, DelayCheck, InvalidRecord, LeaderEpoch,
-    Offset, ProducerStamp, RecordRules, RecordSizes, RecordsError, SchemaIdJudge, TimestampType,
+    Offset, ProducerStamp, RecordRules, RecordSizes, RecordsError, SchemaIdPolicy, TimestampType,
     check_records, check_records_and_schema_ids, decode_verified_batch, filler_batch, stamp_log_append_time,
     validate_batch, write_base_offset, write_leader_epoch, write_max_timestamp,
 };
@@ -36,8 +36,8 @@ pub struct CheckedBatches {
     pub(super) mistimed: Vec<InvalidRecord>,
     /// Largest timestamp of each batch's records. It replaces a different one in the header, as in Kafka.
     max_timestamps: Vec<i64>,
-    /// Records with a wrong schema id or size. Their batch is never appended, but if it is a retry, it gets the answer of
-    /// its first copy: the rules may have changed since that was accepted.
+    /// Records with a wrong schema id or size. Their batch is never appended, but if it is a retry, it gets the
+    /// response of its first copy: the rules may have changed since that was accepted.
     pub(super) refused: Vec<InvalidRecord>,
     /// One for each batch.
     pub(super) sizes: Vec<RecordSizes>,
@@ -145,12 +145,12 @@ pub(super) fn split_by_span(headers: &[BatchHeader]) -> impl Iterator<Item = &[B
 
 impl PartitionLog {
     /// Creates the directory of a log that has no file yet. Otherwise its first append does, under the log's lock, and
-    /// waits while the file system reads its tables to find a place.
+    /// waits while the file system reads its tables to find free space.
     pub fn create_directory(&self) -> io::Result<()> {
         let directories = self.shared.directories.lock();
-        let inner = self.lock();
-        let is_needed = inner.usable().is_ok() && inner.segments.is_empty();
-        drop(inner);
+        let state = self.lock();
+        let is_needed = state.usable().is_ok() && state.segments.is_empty();
+        drop(state);
         if !is_needed || self.shared.is_full() || !self.shared.has_logs() {
             return Ok(());
         }
@@ -170,19 +170,19 @@ impl PartitionLog {
         self.check_batches_with(batches, None, None)
     }
 
-    /// Like [`PartitionLog::check_batches`], and lets `judge` decide about the schema ids of the records. Its
+    /// Like [`PartitionLog::check_batches`], and lets `policy` validate the schema ids of the records. Its
     /// refusals are reported by [`PartitionLog::append_as_leader`], which can tell a retry from a new batch.
     /// A batch that decompresses to more than `effort_bytes` is [`AppendError::Unchecked`].
     pub fn check_batches_with(
         &self,
         batches: &Bytes,
-        mut judge: Option<&mut dyn SchemaIdJudge>,
+        mut policy: Option<&mut dyn SchemaIdPolicy>,
         effort_bytes: Option<usize>,
     ) -> Result<CheckedBatches, AppendError> {
         let (max_message_bytes, compacted, mut delays) = {
-            let inner = self.lock();
-            inner.usable()?;
-            let config = &inner.config;
+            let state = self.lock();
+            state.usable()?;
+            let config = &state.config;
             let delays = (config.delay_max_ms > 0)
                 .then(|| DelayCheck::new(config.delay_max_ms, config.message_timestamp_type));
             (config.max_message_bytes, config.compaction.is_some(), delays)
@@ -206,24 +206,24 @@ impl PartitionLog {
                 effort_bytes.filter(|_| header.compression() != strandline_record::Compression::None);
             let max_decompressed_bytes = rules.max_decompressed_bytes.min(effort.unwrap_or(usize::MAX));
             let rules = RecordRules { max_decompressed_bytes, ..rules };
-            let checked = match &mut judge {
-                Some(judge) if refused.is_empty() => {
-                    check_records_and_schema_ids(&batch, rules, &mut **judge).map(|(facts, records)| {
+            let checked = match &mut policy {
+                Some(policy) if refused.is_empty() => {
+                    check_records_and_schema_ids(&batch, rules, &mut **policy).map(|(summary, records)| {
                         refused = records;
-                        facts
+                        summary
                     })
                 }
                 _ => check_records(&batch, rules),
             };
-            let facts = checked.map_err(|error| match error {
+            let summary = checked.map_err(|error| match error {
                 RecordsError::Unreadable(BatchError::DecompressedTooLarge { .. }) if effort.is_some() => {
                     AppendError::Unchecked
                 }
                 RecordsError::Unreadable(error) => AppendError::Invalid(error.to_string()),
                 RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
             })?;
-            max_timestamps.push(facts.max_timestamp);
-            sizes.push(facts.sizes);
+            max_timestamps.push(summary.max_timestamp);
+            sizes.push(summary.sizes);
             if let Some(delays) = &mut delays {
                 let limits = DecodeLimits { max_decompressed_bytes: rules.max_decompressed_bytes };
                 delays.read(&decode_verified_batch(batch, limits).map_err(rejected)?);
@@ -255,21 +255,21 @@ impl PartitionLog {
         self: &Arc<Self>,
         checked: CheckedBatches,
         epoch: LeaderEpoch,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         let CheckedBatches { bytes: batches, mut headers, mistimed, max_timestamps, refused, delays, .. } =
             checked;
         // Reported only after the search for duplicates: a retry gets the response of its first copy.
-        let refusal = refusal_of_records(refused, mistimed, delays, now_ms);
+        let refusal = refusal_of_records(refused, mistimed, delays, wall_ms);
 
-        let inner = self.lock();
-        inner.usable()?;
-        if headers[0].is_transactional() && inner.config.dedup.is_some() {
+        let state = self.lock();
+        state.usable()?;
+        if headers[0].is_transactional() && state.config.dedup.is_some() {
             return Err(AppendError::TransactionWithDedup);
         }
-        let timestamp_type = inner.config.message_timestamp_type;
-        let dedup = inner.dedup_in_force();
-        drop(inner);
+        let timestamp_type = state.config.message_timestamp_type;
+        let dedup = state.dedup_in_force();
+        drop(state);
 
         let keys = match &dedup {
             Some(_) if headers.len() > 1 => {
@@ -277,28 +277,28 @@ impl PartitionLog {
                     "a topic with dedup.key accepts one batch at a time".to_owned(),
                 ));
             }
-            Some(dedup) => self.keys_to_append(dedup, &headers[0], &batches, self.shared.time(now_ms))?,
+            Some(dedup) => self.keys_to_append(dedup, &headers[0], &batches, self.shared.time(wall_ms))?,
             None => Vec::new(),
         };
         let mut bytes = BytesMut::from(batches);
-        let log_append_time = (timestamp_type == TimestampType::LogAppendTime).then_some(now_ms);
+        let log_append_time = (timestamp_type == TimestampType::LogAppendTime).then_some(wall_ms);
         stamp_batches(&mut bytes, &headers, &max_timestamps, epoch, log_append_time);
 
-        let mut inner = self.lock();
-        inner.usable()?;
-        assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
-        let base_offset = inner.end;
+        let mut state = self.lock();
+        state.usable()?;
+        assert!(state.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
+        let base_offset = state.end;
         let end = assign_offsets(&mut bytes, &mut headers, base_offset)?;
         let bytes = bytes.freeze();
         // Under the lock, so that `Store::set_time` dates this append if the time is still unknown here.
-        let now_ms = self.shared.time(now_ms);
-        if inner.dedup_in_force() != dedup {
+        let wall_ms = self.shared.time(wall_ms);
+        if state.dedup_in_force() != dedup {
             // The keys were computed for another configuration. The next attempt uses the new one.
             return Err(AppendError::KeysNotRead);
         }
         if dedup.is_some() {
-            let appended = self.append_new_records(&mut inner, headers[0], bytes, &keys, refusal, now_ms)?;
-            drop(inner);
+            let appended = self.append_new_records(&mut state, headers[0], bytes, &keys, refusal, wall_ms)?;
+            drop(state);
             if !appended.written {
                 return Ok(appended);
             }
@@ -306,17 +306,17 @@ impl PartitionLog {
             return Ok(AppendOutcome { log_append_time, ..appended });
         }
         if headers.iter().any(|header| header.producer().is_some()) {
-            let loaded = match inner.load(&self.shared, self.tp) {
-                Ok(loaded) => loaded,
-                Err(fault) => return Err(self.append_error(&mut inner, fault)),
+            let append_state = match state.load(&self.shared, self.tp) {
+                Ok(append_state) => append_state,
+                Err(fault) => return Err(self.append_error(&mut state, fault)),
             };
-            loaded.producers.check(&headers)?;
+            append_state.producers.check(&headers)?;
         }
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
-        self.write_batches(&mut inner, &bytes, &headers, now_ms, &[], true)?;
-        drop(inner);
+        self.write_batches(&mut state, &bytes, &headers, wall_ms, &[], true)?;
+        drop(state);
         self.after_append();
         let last_offset = end.plus(-1);
         Ok(AppendOutcome { base_offset, last_offset, log_append_time, written: true, repeats: Vec::new() })
@@ -330,11 +330,11 @@ impl PartitionLog {
     pub fn append_as_follower(
         self: &Arc<Self>,
         batches: &Bytes,
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         self.shared.admit(batches.len())?;
-        self.append_admitted(batches, now_ms, key_ages)
+        self.append_admitted(batches, wall_ms, key_ages)
     }
 
     /// Like [`append_as_follower`](Self::append_as_follower) on a full disk, for batches without which retention cannot
@@ -342,33 +342,33 @@ impl PartitionLog {
     pub fn append_into_reserve(
         self: &Arc<Self>,
         batches: &Bytes,
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         let space = self.shared.space();
-        let inner = self.lock();
-        let holds_deleted = inner.segments.front().is_some_and(|first| first.base < inner.start);
-        drop(inner);
+        let state = self.lock();
+        let holds_deleted = state.segments.front().is_some_and(|first| first.base < state.start);
+        drop(state);
         if !holds_deleted || space.free_bytes < space.reserved_bytes / 2 + batches.len() as u64 {
             return Err(AppendError::StorageFull);
         }
-        self.append_admitted(batches, now_ms, key_ages)
+        self.append_admitted(batches, wall_ms, key_ages)
     }
 
     fn append_admitted(
         self: &Arc<Self>,
         batches: &Bytes,
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         let mut headers = validate(batches, BatchLimits::log(FOLLOWER_BATCH_MAX))?;
-        self.shared.make_room_for_keys(now_ms);
-        let mut inner = self.lock();
-        inner.usable()?;
-        let rest = inner.rest_of_filler(batches, &mut headers);
+        self.shared.make_room_for_keys(wall_ms);
+        let mut state = self.lock();
+        state.usable()?;
+        let rest = state.rest_of_filler(batches, &mut headers);
         let batches = rest.as_ref().unwrap_or(batches);
-        inner.check_continues(&headers)?;
-        let now_ms = self.shared.time(now_ms);
+        state.check_continues(&headers)?;
+        let wall_ms = self.shared.time(wall_ms);
         let mut at = 0;
         let written = split_by_span(&headers).try_for_each(|run| {
             let size: usize = run.iter().map(BatchHeader::size_in_bytes).sum();
@@ -376,9 +376,9 @@ impl PartitionLog {
             at += size;
             // These batches are not cached: followers are hardly ever read from, and the slices would keep
             // the whole received message in memory.
-            self.write_batches(&mut inner, &bytes, run, now_ms, key_ages, false)
+            self.write_batches(&mut state, &bytes, run, wall_ms, key_ages, false)
         });
-        drop(inner);
+        drop(state);
         // Also after an error, because earlier runs were appended.
         self.after_append();
         written?;
@@ -393,60 +393,60 @@ impl PartitionLog {
 
     pub(crate) fn write_batches(
         self: &Arc<Self>,
-        inner: &mut Inner,
+        state: &mut LogState,
         bytes: &Bytes,
         headers: &[BatchHeader],
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
         keep: bool,
     ) -> Result<(), AppendError> {
-        inner.begin_keys_of_empty(&self.shared.dedup);
-        let written = inner.write(&self.shared, self.tp, bytes, headers, now_ms);
-        let file = written.map_err(|fault| self.append_error(inner, fault))?;
-        if self.publish_transactions(inner) {
+        state.begin_keys_of_empty(&self.shared.dedup);
+        let written = state.write(&self.shared, self.tp, bytes, headers, wall_ms);
+        let file = written.map_err(|fault| self.append_error(state, fault))?;
+        if self.publish_transactions(state) {
             // From that checkpoint on, releases without transactions refuse the directory.
             self.shared.request_checkpoint();
         }
-        inner.dedup.appended(self.shared.directory_id, bytes, headers, now_ms, key_ages);
-        inner.led = keep;
+        state.dedup.appended(self.shared.directory_id, bytes, headers, wall_ms, key_ages);
+        state.led = keep;
         if keep {
             let mut at = 0;
             for header in headers {
                 let batch = bytes.slice(at..at + header.size_in_bytes());
                 at += header.size_in_bytes();
                 let log = Arc::downgrade(self);
-                inner.cache.push(&self.shared.cache, log, header.base_offset(), header.next_offset(), batch);
+                state.cache.push(&self.shared.cache, log, header.base_offset(), header.next_offset(), batch);
             }
         } else {
-            inner.cache.clear(&self.shared.cache);
+            state.cache.clear(&self.shared.cache);
         }
-        if inner.journaled {
-            let active = *inner.active().expect("it was just written to");
+        if state.journaled {
+            let active = *state.active().expect("it was just written to");
             let base = headers[0].base_offset();
-            let end = inner.end;
+            let end = state.end;
             let number = active.number;
             let position =
                 u32::try_from(active.bytes - bytes.len() as u64).expect("a segment is below 4 GiB");
             let append = Op::Append { base, end, number, position, bytes: bytes.clone() };
-            self.journal_written(inner, append, Some(Arc::downgrade(&file)));
+            self.journal_written(state, append, Some(Arc::downgrade(&file)));
         } else {
-            inner.flushed = inner.end;
-            inner.check_invariants();
+            state.flushed = state.end;
+            state.check_invariants();
             self.shared.appended_unjournaled(bytes.len());
         }
         Ok(())
     }
 
     /// Records a fault of an append in the log or the store, and converts it to the caller's error.
-    pub(crate) fn append_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> AppendError {
+    pub(crate) fn append_error(self: &Arc<Self>, state: &mut LogState, fault: StorageFault) -> AppendError {
         match fault {
             StorageFault::Full => {
                 self.shared.space.mark_full();
                 AppendError::StorageFull
             }
-            StorageFault::Damaged(from) => AppendError::Unreadable(self.note_suspect(inner, from)),
+            StorageFault::Damaged(from) => AppendError::Unreadable(self.note_suspect(state, from)),
             StorageFault::Unreadable(from, error) => {
-                self.note_unreadable(inner, from, &error);
+                self.note_unreadable(state, from, &error);
                 AppendError::Unreadable(error.to_string())
             }
             StorageFault::Io(error) => {
@@ -463,7 +463,7 @@ impl PartitionLog {
     }
 }
 
-impl Inner {
+impl LogState {
     /// If the first batch is a filler that begins before the log end and extends beyond it, returns the
     /// batches with only the rest of that filler, and adjusts `headers` to match.
     fn rest_of_filler(&self, batches: &Bytes, headers: &mut [BatchHeader]) -> Option<Bytes> {
@@ -508,7 +508,7 @@ fn refusal_of_records(
     refused: Vec<InvalidRecord>,
     mistimed: Vec<InvalidRecord>,
     delays: Option<DelayCheck>,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Option<AppendError> {
     if !refused.is_empty() {
         return Some(AppendError::InvalidRecords(refused));
@@ -516,7 +516,7 @@ fn refusal_of_records(
     if !mistimed.is_empty() {
         return Some(AppendError::InvalidTimes(mistimed));
     }
-    let wrongly_delayed = delays?.refused(now_ms);
+    let wrongly_delayed = delays?.refused(wall_ms);
     if wrongly_delayed.is_empty() { None } else { Some(AppendError::InvalidTimes(wrongly_delayed)) }
 }
 
@@ -532,8 +532,8 @@ fn stamp_batches(
     for (header, &max_timestamp) in headers.iter().zip(max_timestamps) {
         let batch = &mut bytes[at..at + header.size_in_bytes()];
         write_leader_epoch(batch, epoch);
-        if let Some(now_ms) = log_append_time {
-            stamp_log_append_time(batch, now_ms);
+        if let Some(wall_ms) = log_append_time {
+            stamp_log_append_time(batch, wall_ms);
         } else if header.max_timestamp() != max_timestamp {
             write_max_timestamp(batch, max_timestamp);
         }

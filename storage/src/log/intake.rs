@@ -39,12 +39,12 @@ impl CheckedBatches {
         }
     }
 
-    /// Notes the records whose timestamps are too far from `now_ms`. The append refuses them, unless their batch is
+    /// Notes the records whose timestamps are too far from `wall_ms`. The append refuses them, unless their batch is
     /// a retry of one that was accepted in time.
-    pub fn limit_timestamps(&mut self, rules: &IntakeRules, now_ms: i64) -> Result<(), AppendError> {
+    pub fn limit_timestamps(&mut self, rules: &IntakeRules, wall_ms: i64) -> Result<(), AppendError> {
         for batch in self.split() {
             self.mistimed =
-                rules.mistimed(&batch, now_ms).map_err(|error| AppendError::Invalid(error.to_string()))?;
+                rules.mistimed(&batch, wall_ms).map_err(|error| AppendError::Invalid(error.to_string()))?;
             if !self.mistimed.is_empty() {
                 break;
             }

@@ -1,18 +1,21 @@
 //! The invariants of a log's state, as assertions.
 
-use super::{Health, Inner};
+use super::{LogState, LogStatus};
 
-impl Inner {
+impl LogState {
     /// Checks the invariants in the heads of the crate, of [`super`] and of [`crate::damage`]. Release builds check only
-    /// the first few. Without holes it looks only at the ends of the log; each checkpoint checks all segments.
+    /// the first few. Without damaged ranges it looks only at the ends of the log; each checkpoint checks all segments.
     pub fn check_invariants(&self) {
-        if self.health == Health::Deleted {
+        if self.status == LogStatus::Deleted {
             return;
         }
         assert!(self.start <= self.end, "the log starts at or before its end");
         assert!(self.compacted_to <= self.end, "nothing is compacted beyond the log end");
         assert!(self.transactions.decided_to <= self.end, "nothing is decided beyond the log end");
-        assert!(self.ends_whole || self.damaged.is_some(), "a log that may have lost its end is marked");
+        assert!(
+            self.ends_whole || self.lost_end_mark.is_some(),
+            "a log that may have lost its end is marked"
+        );
         if !cfg!(debug_assertions) {
             return;
         }
@@ -34,10 +37,13 @@ impl Inner {
         if let Some(active) = self.active() {
             assert!(active.number < self.next_number, "numbers of files never repeat");
             assert!(self.damage.of(active).is_empty(), "a segment with a hole is closed");
-            let is_indexed = self.loaded.as_ref().is_none_or(|loaded| loaded.index.covered() == active.bytes);
+            let is_indexed = self
+                .append_state
+                .as_ref()
+                .is_none_or(|append_state| append_state.index.covered() == active.bytes);
             assert!(is_indexed, "the index covers the active segment");
         }
-        let is_whole = self.loaded.as_ref().is_none_or(|loaded| loaded.skipped.is_empty());
-        assert!(is_whole || !self.damage.holes.is_empty(), "state is built again after the repair");
+        let is_whole = self.append_state.as_ref().is_none_or(|append_state| append_state.skipped.is_empty());
+        assert!(is_whole || !self.damage.ranges.is_empty(), "state is built again after the repair");
     }
 }

@@ -1,7 +1,7 @@
 //! Appending records that were copied from another cluster, at the offsets that they have there.
 //!
-//! Unlike a [restore](super::restore), a copy has no producer: a log forgets an idle producer after a day, and a copy may
-//! rest for longer. The metadata says instead that nobody else writes, and the caller checks that.
+//! Unlike a [restore](super::restore), a copy has no producer: a log forgets an idle producer after a day, and a copy
+//! may be idle for longer. Instead, the metadata guarantees that there is no other writer, and the caller checks that.
 
 use super::PartitionLog;
 use super::append::{split_by_span, stamp_epoch};
@@ -24,7 +24,7 @@ impl PartitionLog {
         self: &Arc<Self>,
         batches: CommittedBatches,
         epoch: LeaderEpoch,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<(), AppendError> {
         self.shared.admit(batches.bytes().len())?;
         let start = batches.start();
@@ -32,19 +32,19 @@ impl PartitionLog {
         let mut bytes = Vec::from(batches.into_bytes());
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let mut rest = Bytes::from(bytes);
-        self.shared.make_room_for_keys(now_ms);
-        let mut inner = self.lock();
-        inner.usable()?;
-        assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
-        if start != inner.end {
-            return Err(AppendError::NotContiguous { expected: inner.end, found: start });
+        self.shared.make_room_for_keys(wall_ms);
+        let mut state = self.lock();
+        state.usable()?;
+        assert!(state.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
+        if start != state.end {
+            return Err(AppendError::NotContiguous { expected: state.end, found: start });
         }
-        let now_ms = self.shared.time(now_ms);
+        let wall_ms = self.shared.time(wall_ms);
         let written = split_by_span(&headers).try_for_each(|run| {
             let bytes = rest.split_to(run.iter().map(BatchHeader::size_in_bytes).sum());
-            self.write_batches(&mut inner, &bytes, run, now_ms, &[], true)
+            self.write_batches(&mut state, &bytes, run, wall_ms, &[], true)
         });
-        drop(inner);
+        drop(state);
         self.after_append();
         written
     }

@@ -14,7 +14,7 @@
 
 mod aborted;
 mod append;
-mod doubt;
+mod failed_reads;
 mod intake;
 mod invariants;
 mod mirror;
@@ -31,21 +31,21 @@ mod truncate;
 
 use crate::cache::TailCache;
 use crate::damage::Damage;
-use crate::dedup::DedupRule;
+use crate::dedup::DedupIndexes;
 use crate::disk::DiskFile;
 use crate::due::SavedTimes;
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, LogError, ReadError};
+use crate::file_numbers;
 use crate::index::SparseIndex;
 use crate::journal::{NewEntry, Op, Seq};
 use crate::lock::{Mutex, MutexGuard};
-use crate::numbers;
 use crate::producers::KnownProducer;
 use crate::producers::Producers;
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::time::RestoredTimes;
-use crate::transactions::SkippedHole;
+use crate::transactions::SkippedRange;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::AtomicBool;
@@ -55,15 +55,15 @@ use strandline_record::{FlushMode, LeaderEpoch, LogConfig, Offset, TopicPartitio
 pub use aborted::BatchesAndAborted;
 pub(crate) use append::DECOMPRESSED_MAX;
 pub use append::{AppendOutcome, CheckedBatches};
-pub(crate) use doubt::Doubt;
+pub(crate) use failed_reads::FailedRead;
 pub use pinned_read::PinnedBatches;
 pub(crate) use pinned_read::Pipes;
 pub use read::ReadBatches;
 pub(crate) use read::{ATTEMPTS, kept_changing};
 pub use restore::{BackupBatches, CheckedBackup};
 pub(crate) use state::{
-    LeftOver, StorageFault, build_loaded, index_path, open_segment, read_fault, segment_path, store_index,
-    unreadable_page,
+    ExistingBytes, StorageFault, build_append_state, index_path, open_segment, read_fault, segment_path,
+    store_index, unreadable_page,
 };
 pub use timestamps::{first_at_least, largest_from};
 pub(crate) use transactions::TransactionBounds;
@@ -97,6 +97,7 @@ pub(crate) struct LogRecord {
     pub next_number: u64,
     pub segments: Vec<Segment>,
     pub epochs: EpochCache,
+    /// See [`PartitionLog::lost_end_mark`].
     pub damaged: Option<Offset>,
     /// Whether appended batches go through the journal. If not, recovery accepts the batches found in the
     /// files after the checkpoint as far as they are intact.
@@ -104,7 +105,7 @@ pub(crate) struct LogRecord {
     /// Offset below which everything has been compacted. Stored separately in the checkpoint.
     #[serde(skip)]
     pub compacted_to: Offset,
-    /// See [`Inner::ends_whole`]. Stored separately in the checkpoint, for logs that are marked as damaged.
+    /// See [`LogState::ends_whole`]. Stored separately in the checkpoint, for logs that are marked as damaged.
     #[serde(skip)]
     pub ends_whole: bool,
     /// Offset of the first transactional batch or marker. Stored separately in the checkpoint.
@@ -120,12 +121,12 @@ impl LogRecord {
         let pairs = self.segments.windows(2);
         let first = self.segments.first();
         let (compacted, appended): (Vec<&Segment>, Vec<&Segment>) =
-            self.segments.iter().partition(|segment| numbers::is_compacted(segment.number));
+            self.segments.iter().partition(|segment| file_numbers::is_compacted(segment.number));
         let compacted_numbers: BTreeSet<u64> = compacted.iter().map(|segment| segment.number).collect();
         0 <= self.start.get()
             && self.start <= self.end
             && self.segments.iter().all(Segment::is_sound)
-            && numbers::read_next(self.next_number) == Some(self.next_number)
+            && file_numbers::read_next(self.next_number) == Some(self.next_number)
             && self.segments.iter().all(|s| s.bytes > 0 && s.end > self.start)
             && appended.iter().all(|s| s.number < self.next_number)
             && appended.windows(2).all(|p| p[0].number < p[1].number)
@@ -145,22 +146,22 @@ pub(crate) struct AppendState {
     /// Index of the active segment.
     pub index: SparseIndex,
     pub producers: Producers,
-    /// The holes whose batches this state lacks.
-    pub skipped: Vec<SkippedHole>,
+    /// The damaged ranges whose batches this state lacks.
+    pub skipped: Vec<SkippedRange>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Health {
-    Good,
+pub(crate) enum LogStatus {
+    Open,
     Deleted,
 }
 
 /// State of a log, under its lock. Invariants: those of [`LogRecord::is_sound`], except that the last segment
 /// may be empty for a moment; `flushed ≤ end`; `flushed = end` while `journaled` is not set.
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct LogState {
     pub config: LogConfig,
-    pub health: Health,
+    pub status: LogStatus,
     pub start: Offset,
     pub end: Offset,
     /// The times of appends that the log had at the start of the process.
@@ -181,16 +182,17 @@ pub(crate) struct Inner {
     pub compacted_to: Offset,
     pub segments: VecDeque<Segment>,
     pub epochs: EpochCache,
-    pub damaged: Option<Offset>,
-    /// No record after the log end was lost. If a damaged log is found intact, its mark then goes.
+    /// See [`PartitionLog::lost_end_mark`].
+    pub lost_end_mark: Option<Offset>,
+    /// No record after the log end was lost. If a damaged log is found intact, its mark is then removed.
     pub ends_whole: bool,
     pub damage: Damage,
-    /// Number of times that holes have shrunk or gone since the start of the process.
+    /// Number of times that damaged ranges have shrunk or gone since the start of the process.
     pub repairs: u64,
-    /// A place that could not be read; it is read again soon.
-    pub doubt: Option<Doubt>,
-    /// Uptime at which the holes are read again, in ms.
-    pub examine_at_ms: i64,
+    /// A read that has failed and is retried soon.
+    pub failed_read: Option<FailedRead>,
+    /// Uptime at which the damaged ranges are read again, in ms.
+    pub recheck_at_ms: i64,
     pub journaled: bool,
     /// Batches below this offset were appended without the journal. The flushed end stays where it is until a
     /// checkpoint has synced them.
@@ -208,9 +210,9 @@ pub(crate) struct Inner {
     pub unconfirmed_marker: Option<Offset>,
     /// First record that has yet to be copied to another cluster. Retention and compaction stay below it too.
     pub uncopied: Option<Offset>,
-    pub loaded: Option<AppendState>,
+    pub append_state: Option<AppendState>,
     /// Idempotency keys (`dedup.key`).
-    pub dedup: DedupRule,
+    pub dedup: DedupIndexes,
     /// Delivery times (`delivery.delay.max.ms`).
     pub saved_times: SavedTimes,
     pub cache: TailCache,
@@ -228,11 +230,11 @@ pub(crate) struct Inner {
     pub led: bool,
 }
 
-/// The log of one partition: see the module.
+/// The log of one partition, shared by appenders, readers and workers.
 pub struct PartitionLog {
     tp: TopicPartition,
-    pub(crate) shared: Arc<Shared>,
-    inner: Mutex<Inner>,
+    pub(crate) shared: Arc<StoreState>,
+    state: Mutex<LogState>,
     listener: Mutex<Option<FlushListener>>,
     /// See [`PartitionLog::has_transactions`]. Set under the lock, and never cleared.
     transactional: AtomicBool,
@@ -245,18 +247,18 @@ impl std::fmt::Debug for PartitionLog {
 }
 
 impl PartitionLog {
-    /// `config`: `None` if the log existed before this start, until [`set_config`](Self::set_config) tells.
-    pub(crate) fn from_record(shared: Arc<Shared>, record: LogRecord, config: Option<LogConfig>) -> Self {
-        let dedup = DedupRule::new(config.is_some());
+    /// `config`: `None` if the log existed before this start, until [`set_config`](Self::set_config) supplies it.
+    pub(crate) fn from_record(shared: Arc<StoreState>, record: LogRecord, config: Option<LogConfig>) -> Self {
+        let dedup = DedupIndexes::new(config.is_some());
         let config = config.unwrap_or_default();
         let active = record.segments.last().filter(|last| !last.closed).map_or(0, |last| last.bytes);
-        let compacted = record.segments.iter().filter(|segment| numbers::is_compacted(segment.number));
+        let compacted = record.segments.iter().filter(|segment| file_numbers::is_compacted(segment.number));
         let next_compacted = compacted
-            .map(|segment| numbers::after(segment.number))
-            .fold(numbers::compacted_beside(record.next_number), u64::max);
-        let inner = Inner {
+            .map(|segment| file_numbers::after(segment.number))
+            .fold(file_numbers::compacted_beside(record.next_number), u64::max);
+        let state = LogState {
             config,
-            health: Health::Good,
+            status: LogStatus::Open,
             start: record.start,
             end: record.end,
             restored: RestoredTimes::of(&record),
@@ -270,12 +272,12 @@ impl PartitionLog {
             compacted_to: record.compacted_to.min(record.end),
             segments: record.segments.into(),
             epochs: record.epochs,
-            damaged: record.damaged,
+            lost_end_mark: record.damaged,
             ends_whole: record.ends_whole || record.damaged.is_none(),
             damage: record.damage,
             repairs: 0,
-            doubt: None,
-            examine_at_ms: 0,
+            failed_read: None,
+            recheck_at_ms: 0,
             journaled: record.journaled,
             hold: None,
             held: None,
@@ -285,7 +287,7 @@ impl PartitionLog {
             transactions: TransactionBounds { first: record.transactions_from, decided_to: Offset::ZERO },
             unconfirmed_marker: None,
             uncopied: None,
-            loaded: None,
+            append_state: None,
             dedup,
             saved_times: SavedTimes::default(),
             cache: TailCache::default(),
@@ -300,14 +302,14 @@ impl PartitionLog {
         PartitionLog {
             tp: record.tp,
             shared,
-            inner: Mutex::new(inner),
+            state: Mutex::new(state),
             listener: Mutex::new(None),
             transactional,
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LogState> {
+        self.state.lock()
     }
 
     pub fn topic_partition(&self) -> TopicPartition {
@@ -342,8 +344,8 @@ impl PartitionLog {
 
     /// Returns the largest epoch that is at most `asked`, and the offset where it ends (KIP-279).
     pub fn end_of_epoch(&self, asked: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let inner = self.lock();
-        inner.epochs.end_of(asked, inner.end)
+        let state = self.lock();
+        state.epochs.end_of(asked, state.end)
     }
 
     /// Returns the epoch of the record at `offset`; at the log end, that of the last record.
@@ -373,10 +375,10 @@ impl PartitionLog {
     }
 
     /// The offset from which the log is not to be trusted, normally its end: records may be missing after it. The mark is
-    /// durable; nothing is read or appended until [`PartitionLog::repair`]. Bad bytes are
+    /// durable; nothing is read or appended until [`PartitionLog::truncate_lost_end`]. Bad bytes are
     /// [`damaged_ranges`](Self::damaged_ranges) instead.
-    pub fn damaged(&self) -> Option<Offset> {
-        self.lock().damaged
+    pub fn lost_end_mark(&self) -> Option<Offset> {
+        self.lock().lost_end_mark
     }
 
     pub fn config(&self) -> LogConfig {
@@ -388,15 +390,15 @@ impl PartitionLog {
     /// until a checkpoint has synced everything appended before.
     pub fn set_config(&self, config: LogConfig) {
         let checkpoint = {
-            let mut inner = self.lock();
-            inner.change_dedup(config.dedup.as_ref(), &self.shared.dedup);
-            inner.config = config;
-            let ack = inner.config.flush == FlushMode::Ack;
-            if ack && !inner.journaled {
-                inner.journaled = true;
-                inner.hold = Some(inner.end);
+            let mut state = self.lock();
+            state.change_dedup(config.dedup.as_ref(), &self.shared.dedup);
+            state.config = config;
+            let ack = state.config.flush == FlushMode::Ack;
+            if ack && !state.journaled {
+                state.journaled = true;
+                state.hold = Some(state.end);
             }
-            ack != inner.journaled || inner.hold.is_some()
+            ack != state.journaled || state.hold.is_some()
         };
         if checkpoint {
             self.shared.request_checkpoint();
@@ -408,12 +410,12 @@ impl PartitionLog {
         *self.listener.lock() = Some(listener);
     }
 
-    /// Limits retention to records below `bound` (the high watermark), and below the stable end that follows from
-    /// it. Transactions whose markers are below it count as decided from now on, unless the markers are truncated.
+    /// Limits retention to records below `bound` (the high watermark), and below the last stable offset that follows
+    /// from it. Transactions whose markers are below it count as decided from now on, unless the markers are truncated.
     pub fn set_retention_bound(&self, bound: Offset) {
-        let mut inner = self.lock();
-        inner.retention_bound = bound;
-        inner.transactions.decided_to = inner.transactions.decided_to.max(bound.min(inner.end));
+        let mut state = self.lock();
+        state.retention_bound = bound;
+        state.transactions.decided_to = state.transactions.decided_to.max(bound.min(state.end));
     }
 
     /// See [`set_retention_bound`](Self::set_retention_bound).
@@ -424,29 +426,29 @@ impl PartitionLog {
     /// Limits the removal of tombstones and markers to those below `bound`, which every replica is known to have.
     /// Otherwise a replica that never received a tombstone would keep the record that it deletes forever.
     pub fn set_tombstone_bound(&self, bound: Offset) {
-        let mut inner = self.lock();
-        inner.tombstone_bound = bound;
-        inner.tombstone_bound_max = inner.tombstone_bound_max.max(bound);
+        let mut state = self.lock();
+        state.tombstone_bound = bound;
+        state.tombstone_bound_max = state.tombstone_bound_max.max(bound);
     }
 
     /// The offset from which compaction has removed no tombstone or marker, and removes none until
     /// [`set_tombstone_bound`](Self::set_tombstone_bound) allows more.
     pub fn purge_limit(&self) -> Offset {
-        let inner = self.lock();
-        inner.damage.purged_to.max(inner.tombstone_bound_max.min(inner.end))
+        let state = self.lock();
+        state.damage.purged_to.max(state.tombstone_bound_max.min(state.end))
     }
 
     /// Called when the journal has made an entry of this log durable.
     pub(crate) fn journal_flushed(&self, flushed: FlushedEnd) {
         let moved = {
-            let mut inner = self.lock();
-            if flushed.truncations != inner.truncations {
+            let mut state = self.lock();
+            if flushed.truncations != state.truncations {
                 None
-            } else if inner.hold.is_some() {
-                inner.held = Some(flushed);
+            } else if state.hold.is_some() {
+                state.held = Some(flushed);
                 None
             } else {
-                inner.flush_to(flushed)
+                state.flush_to(flushed)
             }
         };
         self.notify_listener(moved);
@@ -455,22 +457,22 @@ impl PartitionLog {
     /// Called when a checkpoint that noted the log at `end` is durable.
     pub(crate) fn checkpointed(&self, end: Offset, journaled: bool, truncations: u64) {
         let moved = {
-            let mut inner = self.lock();
-            if truncations != inner.truncations {
+            let mut state = self.lock();
+            if truncations != state.truncations {
                 // The log was truncated since, so this checkpoint says nothing about it; the next one will.
-                if inner.hold.is_some() {
+                if state.hold.is_some() {
                     self.shared.request_checkpoint();
                 }
                 return;
             }
-            if !journaled && inner.config.flush != FlushMode::Ack && inner.journaled {
-                inner.journaled = false;
-                (inner.hold, inner.held) = (None, None);
-                let flushed = inner.flush_target();
-                inner.flush_to(flushed)
-            } else if journaled && inner.hold.is_some_and(|hold| hold <= end) {
-                inner.hold = None;
-                inner.held.take().and_then(|flushed| inner.flush_to(flushed))
+            if !journaled && state.config.flush != FlushMode::Ack && state.journaled {
+                state.journaled = false;
+                (state.hold, state.held) = (None, None);
+                let flushed = state.flush_target();
+                state.flush_to(flushed)
+            } else if journaled && state.hold.is_some_and(|hold| hold <= end) {
+                state.hold = None;
+                state.held.take().and_then(|flushed| state.flush_to(flushed))
             } else {
                 None
             }
@@ -496,26 +498,26 @@ impl PartitionLog {
         self.lock().cache.contains(id)
     }
 
-    /// Queues an operation for the journal right after it was done. The caller holds the lock of `inner`.
-    fn journal(self: &Arc<Self>, inner: &mut Inner, op: Op) {
-        self.journal_written(inner, op, None);
+    /// Queues an operation for the journal right after it was done. The caller holds the lock of `state`.
+    fn journal(self: &Arc<Self>, state: &mut LogState, op: Op) {
+        self.journal_written(state, op, None);
     }
 
-    /// Likewise, with the file through which an append was written.
-    fn journal_written(self: &Arc<Self>, inner: &mut Inner, op: Op, file: Option<Weak<dyn DiskFile>>) {
-        inner.check_invariants();
+    /// Like [`journal`](Self::journal), with the file through which an append was written.
+    fn journal_written(self: &Arc<Self>, state: &mut LogState, op: Op, file: Option<Weak<dyn DiskFile>>) {
+        state.check_invariants();
         let notify = match op {
             Op::Append { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Repair { .. } => {
-                Some((self.clone(), inner.flush_target()))
+                Some((self.clone(), state.flush_target()))
             }
             _ => None,
         };
-        let prev = inner.applied_seq.clone();
-        inner.applied_seq = self.shared.journal.push(NewEntry { tp: self.tp, prev, op, file, notify });
+        let prev = state.applied_seq.clone();
+        state.applied_seq = self.shared.journal.push(NewEntry { tp: self.tp, prev, op, file, notify });
     }
 }
 
-impl Inner {
+impl LogState {
     /// The end that is durable once everything appended so far is.
     pub fn flush_target(&self) -> FlushedEnd {
         FlushedEnd {
@@ -544,7 +546,7 @@ impl Inner {
             next_number: self.next_number,
             segments: self.segments.iter().filter(|segment| segment.bytes > 0).copied().collect(),
             epochs: self.epochs.clone(),
-            damaged: self.damaged,
+            damaged: self.lost_end_mark,
             journaled: self.journaled && self.config.flush == FlushMode::Ack,
             compacted_to: self.compacted_to,
             ends_whole: self.ends_whole,
@@ -555,10 +557,10 @@ impl Inner {
 
     /// Checks that the log is neither deleted nor damaged; only a repair or a reset may ignore damage.
     pub fn usable(&self) -> Result<(), LogError> {
-        match (&self.health, self.damaged) {
-            (Health::Deleted, _) => Err(LogError::Deleted),
-            (Health::Good, Some(from)) => Err(LogError::Damaged { from }),
-            (Health::Good, None) => Ok(()),
+        match (&self.status, self.lost_end_mark) {
+            (LogStatus::Deleted, _) => Err(LogError::Deleted),
+            (LogStatus::Open, Some(from)) => Err(LogError::Damaged { from }),
+            (LogStatus::Open, None) => Ok(()),
         }
     }
 }

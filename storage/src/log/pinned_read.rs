@@ -1,8 +1,8 @@
-//! Reading batches that go to a socket without a copy: their pages are [pinned](Pinned) first, and then checked in
+//! Reading batches that go to a socket without a copy: their pages are [pinned](PinnedBytes) first, and then checked in
 //! steps that stay in the processor's cache.
 //!
 //! This read serves only the usual case. It gives up at anything else, such as damage, an error of the disk or a batch
-//! without records. The caller then makes an ordinary read, which alone judges and reports faults.
+//! without records. The caller then makes an ordinary read, which alone classifies and reports faults.
 //!
 //! A Kafka fetch without TLS takes this path when it reads at least 128 KiB from a segment, on the file systems whose
 //! `syncfs` is reliable. The connection then splices the checked bytes to its socket. `sendfile` after the check would
@@ -15,7 +15,7 @@
 
 use super::PartitionLog;
 use super::read::{ReadPlan, ReadRequest};
-use crate::disk::{BLOCK, DiskFile, PINNED_BYTES_MAX, Pinned};
+use crate::disk::{BLOCK, DiskFile, PINNED_BYTES_MAX, PinnedBytes};
 use crate::index::SparseIndex;
 use crate::record_reads::has_records_by_header;
 use crc_fast::{CrcAlgorithm, Digest};
@@ -39,7 +39,7 @@ thread_local! {
 #[derive(Debug)]
 pub struct PinnedBatches {
     /// The bytes of the batches. No piece is empty.
-    pub pieces: Vec<Pinned>,
+    pub pieces: Vec<PinnedBytes>,
     /// The header of each batch.
     pub headers: Vec<BatchHeader>,
     /// From the first batch's base offset to the offset at which to continue reading.
@@ -49,7 +49,7 @@ pub struct PinnedBatches {
 impl PinnedBatches {
     /// Size of all batches.
     pub fn size_in_bytes(&self) -> usize {
-        self.pieces.iter().map(Pinned::len).sum()
+        self.pieces.iter().map(PinnedBytes::len).sum()
     }
 }
 
@@ -65,7 +65,7 @@ impl PartitionLog {
     ) -> Option<PinnedBatches> {
         let bytes_min = self.shared.disk.pinned_bytes_min()?;
         if !self.shared.syncs_at_once {
-            // Others than the known local file systems may pin a copy, which the check would not read.
+            // File systems other than the known local ones may pin a copy, which the check would not read.
             return None;
         }
         let request = ReadRequest { from, max_bytes, min_one_batch, upto };
@@ -74,7 +74,7 @@ impl PartitionLog {
             return None;
         }
         let before = |index: &SparseIndex| request.first_read(index);
-        let chosen = self.choose(|inner| inner.segment_of(from), before).ok()??;
+        let chosen = self.choose(|state| state.segment_of(from), before).ok()??;
         let plan = self.plan(&chosen, from, before).ok()?;
         if plan.segment.bytes < plan.position + bytes_min {
             return None;
@@ -146,7 +146,7 @@ fn check(
     Some(headers)
 }
 
-fn keep_first(pieces: &mut Vec<Pinned>, mut bytes: usize) {
+fn keep_first(pieces: &mut Vec<PinnedBytes>, mut bytes: usize) {
     for piece in pieces.iter_mut() {
         piece.truncate(bytes);
         bytes -= piece.len();
@@ -217,7 +217,7 @@ impl Pipes {
     }
 
     /// Pins all of `range`, if there are enough pipes.
-    fn pin(&self, file: &dyn DiskFile, mut range: Range<u64>) -> Option<Vec<Pinned>> {
+    fn pin(&self, file: &dyn DiskFile, mut range: Range<u64>) -> Option<Vec<PinnedBytes>> {
         let mut pieces = Vec::new();
         while !range.is_empty() {
             let len = (range.end - range.start) as usize;

@@ -1,6 +1,6 @@
-//! The questions about a producer that a leader asks before it appends a batch. [`crate::producers`] has the rules.
+//! Checks of a producer that a leader makes before it appends a batch. [`crate::producers`] has the rules.
 //!
-//! If the state of the producers cannot be read, these calls object to nothing. The append then reports the fault.
+//! If the state of the producers cannot be read, these checks pass. The append then reports the fault.
 
 use super::PartitionLog;
 use crate::error::AppendError;
@@ -35,8 +35,8 @@ impl PartitionLog {
 
     /// Calls `change` with the producers, if they are in memory.
     fn change_producers<T>(&self, change: impl FnOnce(&mut Producers) -> T) -> Option<T> {
-        let mut inner = self.lock();
-        let producers = &mut inner.loaded.as_mut()?.producers;
+        let mut state = self.lock();
+        let producers = &mut state.append_state.as_mut()?.producers;
         producers.set_uptime(self.shared.uptime_ms());
         Some(change(producers))
     }

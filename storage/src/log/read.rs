@@ -1,13 +1,14 @@
 //! Reading whole batches: from memory at the tail, otherwise from a segment. Bytes read from a file are
-//! checked, and a batch that is not intact becomes a hole ([`crate::damage`]). A read ends before a hole.
+//! checked, and a batch that is not intact becomes a damaged range ([`crate::damage`]). A read ends before such a
+//! range.
 //!
 //! Reads from a file may take long, so they hold no lock that an append needs. A read chooses its segment
 //! under the lock, works without it, and then checks that the log has not changed.
 
-use super::state::{build_loaded, closed_index, open_segment, read_fault};
-use super::{Health, Inner, PartitionLog, StorageFault};
+use super::state::{build_append_state, closed_index, open_segment, read_fault};
+use super::{LogState, LogStatus, PartitionLog, StorageFault};
 use crate::cache::CachedBatch;
-use crate::damage::Hole;
+use crate::damage::DamagedRange;
 use crate::disk::{DiskFile, is_device_error};
 use crate::epochs::EpochCache;
 use crate::error::ReadError;
@@ -78,12 +79,12 @@ impl ReadRequest {
 /// The segment to read, chosen under the lock, and the state of the log at that moment.
 pub(super) struct ChosenSegment<Begin> {
     segment: Segment,
-    /// The place at which to start, if the index was already in memory.
+    /// The position at which to start, if the index was already in memory.
     begin: Option<Begin>,
     pub truncations: u64,
     log_start: Offset,
     epochs: EpochCache,
-    holes: Vec<Hole>,
+    ranges: Vec<DamagedRange>,
 }
 
 /// The first read from a file, according to its index.
@@ -186,16 +187,16 @@ impl PartitionLog {
 
     /// Empty if there is nothing to read; `None` if the batches must be read from a file.
     pub(super) fn find_cached(&self, request: &ReadRequest) -> Result<Option<Vec<CachedBatch>>, ReadError> {
-        let inner = self.lock();
-        inner.check_readable(request.from)?;
-        if request.from == inner.end
+        let state = self.lock();
+        state.check_readable(request.from)?;
+        if request.from == state.end
             || request.upto <= request.from
             || request.max_bytes == 0 && !request.min_one_batch
         {
             return Ok(Some(Vec::new()));
         }
-        match inner.cached(request) {
-            None => inner.check_intact(request.from).map(|()| None),
+        match state.cached(request) {
+            None => state.check_intact(request.from).map(|()| None),
             cached => Ok(cached),
         }
     }
@@ -206,8 +207,8 @@ impl PartitionLog {
             if let Some(batches) = self.find_cached(&request)? {
                 return Ok(FoundBatches::Cached(batches));
             }
-            let Some(chosen) = self.choose(|inner| inner.segment_of(request.from), before)? else { continue };
-            if chosen.holes.iter().any(|hole| hole.offsets().contains(&request.from)) {
+            let Some(chosen) = self.choose(|state| state.segment_of(request.from), before)? else { continue };
+            if chosen.ranges.iter().any(|range| range.offsets().contains(&request.from)) {
                 continue;
             }
             let read = self.plan(&chosen, request.from, before).and_then(|plan| read_file(&plan, &request));
@@ -216,7 +217,7 @@ impl PartitionLog {
                     return Ok(FoundBatches::InFile(read));
                 }
                 Ok(_) => {}
-                Err(fault) => self.judge(&chosen, fault)?,
+                Err(fault) => self.classify_fault(&chosen, fault)?,
             }
         }
         self.lock().check_intact(request.from)?;
@@ -226,42 +227,46 @@ impl PartitionLog {
     /// Chooses a segment, and the position in it if its index is in memory. `None`: there is no such segment.
     pub(super) fn choose<Begin>(
         self: &Arc<Self>,
-        segment: impl Fn(&Inner) -> Option<Segment>,
+        segment: impl Fn(&LogState) -> Option<Segment>,
         before: impl Fn(&SparseIndex) -> Begin,
     ) -> Result<Option<ChosenSegment<Begin>>, ReadError> {
         let must_load = {
-            let inner = self.lock();
-            inner.loaded.is_none() && segment(&inner).is_some_and(|segment| !segment.closed)
+            let state = self.lock();
+            state.append_state.is_none() && segment(&state).is_some_and(|segment| !segment.closed)
         };
         if must_load {
             self.load_unlocked()?;
         }
-        let mut inner = self.lock();
-        inner.check_readable(inner.start)?;
-        let Some(segment) = segment(&inner) else { return Ok(None) };
+        let mut state = self.lock();
+        state.check_readable(state.start)?;
+        let Some(segment) = segment(&state) else { return Ok(None) };
         if !segment.closed
-            && let Err(fault) = inner.load(&self.shared, self.tp)
+            && let Err(fault) = state.load(&self.shared, self.tp)
         {
-            return Err(self.read_error(&mut inner, fault));
+            return Err(self.read_error(&mut state, fault));
         }
-        // Loading closes a segment in which it finds a hole.
-        let segment = inner.segment_of(segment.base).unwrap_or(segment);
-        let begin = inner.loaded.as_ref().filter(|_| !segment.closed).map(|loaded| before(&loaded.index));
+        // Loading closes a segment in which it finds a damaged range.
+        let segment = state.segment_of(segment.base).unwrap_or(segment);
+        let begin = state
+            .append_state
+            .as_ref()
+            .filter(|_| !segment.closed)
+            .map(|append_state| before(&append_state.index));
         Ok(Some(ChosenSegment {
             segment,
             begin,
-            truncations: inner.truncations,
-            log_start: inner.start,
-            epochs: inner.epochs.clone(),
-            holes: inner.damage.of(&segment).to_vec(),
+            truncations: state.truncations,
+            log_start: state.start,
+            epochs: state.epochs.clone(),
+            ranges: state.damage.of(&segment).to_vec(),
         }))
     }
 
     /// Whether the state that the next append needs (the active segment's index and the producers) is in
     /// memory.
     pub fn is_ready_to_append(&self) -> bool {
-        let inner = self.lock();
-        inner.loaded.is_some() || inner.check_readable(inner.start).is_err()
+        let state = self.lock();
+        state.append_state.is_some() || state.check_readable(state.start).is_err()
     }
 
     /// Loads that state from disk. Otherwise the next append does it while holding the log's lock.
@@ -269,28 +274,28 @@ impl PartitionLog {
         self.load_unlocked()
     }
 
-    /// Does the reading of [`Inner::load`] without the lock. If another caller finishes first, its result is
+    /// Does the reading of [`LogState::load`] without the lock. If another caller finishes first, its result is
     /// kept.
     pub(super) fn load_unlocked(self: &Arc<Self>) -> Result<(), ReadError> {
-        let view = {
-            let inner = self.lock();
-            inner.check_readable(inner.start)?;
-            if inner.loaded.is_some() {
+        let snapshot = {
+            let state = self.lock();
+            state.check_readable(state.start)?;
+            if state.append_state.is_some() {
                 return Ok(());
             }
-            inner.view(self.tp)
+            state.snapshot(self.tp)
         };
-        let built = build_loaded(&self.shared, &view, &view.segments);
-        let mut inner = self.lock();
-        let same = (inner.end, inner.truncations, inner.repairs)
-            == (view.end, view.truncations, view.repairs)
-            && inner.segments == view.segments;
-        let loaded = match same && inner.loaded.is_none() {
-            true => built.map(|loaded| inner.loaded = Some(loaded)),
+        let built = build_append_state(&self.shared, &snapshot, &snapshot.segments);
+        let mut state = self.lock();
+        let same = (state.end, state.truncations, state.repairs)
+            == (snapshot.end, snapshot.truncations, snapshot.repairs)
+            && state.segments == snapshot.segments;
+        let append_state = match same && state.append_state.is_none() {
+            true => built.map(|append_state| state.append_state = Some(append_state)),
             false => Ok(()),
         };
-        inner.note_findings(&self.shared, self.tp, &view);
-        loaded.map_err(|fault| self.read_error(&mut inner, fault))
+        state.note_findings(&self.shared, self.tp, &snapshot);
+        append_state.map_err(|fault| self.read_error(&mut state, fault))
     }
 
     /// Returns the index of a closed segment.
@@ -298,13 +303,15 @@ impl PartitionLog {
         if let Some(index) = self.shared.indexes.get((self.tp, segment.number)) {
             return Ok(index);
         }
-        let view = self.lock().view(self.tp);
-        if view.segment_of(segment.base).is_none_or(|it| (it.number, it.end) != (segment.number, segment.end))
+        let snapshot = self.lock().snapshot(self.tp);
+        if snapshot
+            .segment_of(segment.base)
+            .is_none_or(|it| (it.number, it.end) != (segment.number, segment.end))
         {
             return Err(StorageFault::Io(io::Error::other("the segment was replaced during the read")));
         }
-        let index = closed_index(&self.shared, &view, segment);
-        self.lock().note_findings(&self.shared, self.tp, &view);
+        let index = closed_index(&self.shared, &snapshot, segment);
+        self.lock().note_findings(&self.shared, self.tp, &snapshot);
         index
     }
 
@@ -325,13 +332,14 @@ impl PartitionLog {
         let mut segment = chosen.segment;
         let log_start = chosen.log_start;
         let FirstRead { mut position, mut offset, len: first_len } = self.begin(chosen, before)?;
-        // The read stays between the holes around it.
-        let (earlier, later) = chosen.holes.split_at(chosen.holes.partition_point(|it| it.to.offset <= from));
-        if let Some(hole) = earlier.last().filter(|hole| hole.to.offset > offset) {
-            (position, offset) = (hole.to.position, hole.to.offset);
+        // The read stays between the damaged ranges around it.
+        let (earlier, later) =
+            chosen.ranges.split_at(chosen.ranges.partition_point(|it| it.to.offset <= from));
+        if let Some(range) = earlier.last().filter(|range| range.to.offset > offset) {
+            (position, offset) = (range.to.position, range.to.offset);
         }
-        if let Some(hole) = later.first() {
-            (segment.bytes, segment.end) = (hole.from.position, hole.from.offset);
+        if let Some(range) = later.first() {
+            (segment.bytes, segment.end) = (range.from.position, range.from.offset);
         }
         let file = open_segment(&self.shared, self.tp, &segment)
             .map_err(|error| read_fault(&self.shared, error, from))?;
@@ -340,17 +348,17 @@ impl PartitionLog {
 
     /// Decides whether a fault found while reading a segment without the lock is damage of the log. A file
     /// that was truncated or removed meanwhile proves nothing. `Ok` means that the read must start again.
-    pub(super) fn judge<Begin>(
+    pub(super) fn classify_fault<Begin>(
         self: &Arc<Self>,
         chosen: &ChosenSegment<Begin>,
         fault: StorageFault,
     ) -> Result<(), ReadError> {
-        let inner = self.lock();
-        inner.check_readable(inner.start)?;
-        if inner.truncations != chosen.truncations || !inner.lists(&chosen.segment) {
+        let state = self.lock();
+        state.check_readable(state.start)?;
+        if state.truncations != chosen.truncations || !state.lists(&chosen.segment) {
             return Ok(());
         }
-        drop(inner);
+        drop(state);
         let located = match fault {
             StorageFault::Damaged(from) => self.locate(from, false).map(drop),
             fault => Err(fault),
@@ -358,11 +366,11 @@ impl PartitionLog {
         located.map_err(|fault| self.read_error(&mut self.lock(), fault))
     }
 
-    pub(crate) fn read_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> ReadError {
+    pub(crate) fn read_error(self: &Arc<Self>, state: &mut LogState, fault: StorageFault) -> ReadError {
         match fault {
-            StorageFault::Damaged(from) => ReadError::Failed(self.note_suspect(inner, from)),
+            StorageFault::Damaged(from) => ReadError::Failed(self.note_suspect(state, from)),
             StorageFault::Unreadable(from, error) => {
-                self.note_unreadable(inner, from, &error);
+                self.note_unreadable(state, from, &error);
                 ReadError::Failed(error.to_string())
             }
             StorageFault::Full => ReadError::Failed("the disk is full".to_owned()),
@@ -537,12 +545,12 @@ fn find_end(plan: &ReadPlan<'_>, position: u64, expected: Offset) -> Result<(), 
     Ok(())
 }
 
-impl Inner {
+impl LogState {
     pub(super) fn check_readable(&self, from: Offset) -> Result<(), ReadError> {
-        if self.health == Health::Deleted {
+        if self.status == LogStatus::Deleted {
             return Err(ReadError::Deleted);
         }
-        if let Some(from) = self.damaged {
+        if let Some(from) = self.lost_end_mark {
             return Err(ReadError::Damaged { from });
         }
         if from < self.start || from > self.end {

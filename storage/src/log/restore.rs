@@ -139,19 +139,20 @@ impl PartitionLog {
         self: &Arc<Self>,
         checked: CheckedBackup,
         epoch: LeaderEpoch,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         let CheckedBackup { mut bytes, mut headers, producer, resumes } = checked;
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let first = headers[0];
         let last = headers[headers.len() - 1];
-        self.shared.make_room_for_keys(now_ms);
-        let mut inner = self.lock();
-        inner.usable()?;
-        assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
-        let log_end = inner.end;
-        let written = inner.load(&self.shared, self.tp).map(|loaded| loaded.producers.end_of(producer));
-        let written = written.map_err(|fault| self.append_error(&mut inner, fault))?;
+        self.shared.make_room_for_keys(wall_ms);
+        let mut state = self.lock();
+        state.usable()?;
+        assert!(state.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
+        let log_end = state.end;
+        let written =
+            state.load(&self.shared, self.tp).map(|append_state| append_state.producers.end_of(producer));
+        let written = written.map_err(|fault| self.append_error(&mut state, fault))?;
         // An earlier attempt has appended these.
         let present = headers.iter().take_while(|header| header.next_offset() <= log_end).count();
         let continues = headers.get(present).is_none_or(|next| next.base_offset() == log_end);
@@ -167,10 +168,10 @@ impl PartitionLog {
         if !missing.is_empty() {
             let skipped = headers[..present].iter().map(BatchHeader::size_in_bytes).sum::<usize>();
             let bytes = Bytes::from(bytes).slice(skipped..);
-            let now_ms = self.shared.time(now_ms);
-            self.write_batches(&mut inner, &bytes, missing, now_ms, &[], true)?;
+            let wall_ms = self.shared.time(wall_ms);
+            self.write_batches(&mut state, &bytes, missing, wall_ms, &[], true)?;
         }
-        drop(inner);
+        drop(state);
         self.after_append();
         Ok(AppendOutcome {
             base_offset: first.base_offset(),

@@ -24,12 +24,12 @@ impl PartitionLog {
         timestamp_ms: i64,
     ) -> Result<Option<(Offset, i64)>, ReadError> {
         let found = self.first_intact_at(timestamp_ms)?;
-        let inner = self.lock();
-        let offset = found.map_or(inner.end, |(offset, _)| offset);
-        for hole in inner.damage.after(inner.start).iter().take_while(|hole| hole.to.offset <= offset) {
-            let segment = inner.segment_of(hole.from.offset).filter(|it| it.max_timestamp >= timestamp_ms);
-            if segment.is_some_and(|segment| segment.end <= offset || hole.to.offset == offset) {
-                inner.check_intact(hole.to.offset.plus(-1))?;
+        let state = self.lock();
+        let offset = found.map_or(state.end, |(offset, _)| offset);
+        for range in state.damage.after(state.start).iter().take_while(|range| range.to.offset <= offset) {
+            let segment = state.segment_of(range.from.offset).filter(|it| it.max_timestamp >= timestamp_ms);
+            if segment.is_some_and(|segment| segment.end <= offset || range.to.offset == offset) {
+                state.check_intact(range.to.offset.plus(-1))?;
             }
         }
         Ok(found)
@@ -70,11 +70,11 @@ impl PartitionLog {
         let reaches = |segment: &&Segment| segment.max_timestamp >= timestamp;
         let before = |index: &SparseIndex| index.before_timestamp(timestamp);
         for _ in 0..ATTEMPTS {
-            let chosen = self.choose(|inner| inner.segments.iter().find(reaches).copied(), before)?;
+            let chosen = self.choose(|state| state.segments.iter().find(reaches).copied(), before)?;
             let Some(chosen) = chosen else { return Ok(None) };
             match self.begin(&chosen, before) {
                 Ok((_, offset)) => return Ok(Some(offset)),
-                Err(fault) => self.judge(&chosen, fault)?,
+                Err(fault) => self.classify_fault(&chosen, fault)?,
             }
         }
         Err(kept_changing())
@@ -83,11 +83,11 @@ impl PartitionLog {
     /// Returns offset and timestamp of the first record with the largest timestamp below `end` (KIP-734).
     pub fn max_timestamp(self: &Arc<Self>, end: Offset) -> Result<Option<(Offset, i64)>, ReadError> {
         let (first, others, splits_segment) = {
-            let inner = self.lock();
-            let mut whole = inner.segments.iter().filter(|segment| segment.end <= end);
+            let state = self.lock();
+            let mut whole = state.segments.iter().filter(|segment| segment.end <= end);
             let first = whole.next().map(|segment| (segment.end, segment.max_timestamp));
             let others = whole.map(|segment| segment.max_timestamp).max().unwrap_or(-1);
-            (first, others, inner.segments.iter().any(|segment| segment.base < end && end < segment.end))
+            (first, others, state.segments.iter().any(|segment| segment.base < end && end < segment.end))
         };
         let of_last = if splits_segment { self.largest_in_segment_below(end)? } else { -1 };
         let (first_end, of_first, others) = match first {
@@ -113,11 +113,11 @@ impl PartitionLog {
         let holds = |segment: &&Segment| (segment.base..segment.end).contains(&end);
         let before = |index: &SparseIndex| index.before_offset_with_timestamp(end);
         for _ in 0..ATTEMPTS {
-            let chosen = self.choose(|inner| inner.segments.iter().find(holds).copied(), before)?;
+            let chosen = self.choose(|state| state.segments.iter().find(holds).copied(), before)?;
             let Some(chosen) = chosen else { return Ok(-1) };
             match self.begin(&chosen, before) {
                 Ok((_, from, indexed)) => return Ok(self.largest_between(from, end)?.max(indexed)),
-                Err(fault) => self.judge(&chosen, fault)?,
+                Err(fault) => self.classify_fault(&chosen, fault)?,
             }
         }
         Err(kept_changing())
@@ -159,7 +159,7 @@ pub fn first_at_least(
         found = (time >= timestamp && offset >= log_start).then_some((offset, time));
         found.is_none()
     });
-    // If the producer wrote a batch that cannot be decoded, its header is the best answer available.
+    // If the producer wrote a batch that cannot be decoded, its header is the best estimate available.
     visited.map_or(Some((header.base_offset().max(log_start), header.max_timestamp())), |()| found)
 }
 

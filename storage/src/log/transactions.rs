@@ -1,14 +1,14 @@
-//! Transactions as the node uses them: markers, the state of producers, and the stable end. [`crate::transactions`] has
-//! the terms, and [`super::aborted`] the reads.
+//! Transactions as the node uses them: markers, the state of producers, and the last stable offset.
+//! [`crate::transactions`] has the terms, and [`super::aborted`] the reads.
 //!
 //! The state is loaded with that of the producers. A call that finds it missing, after a start or a truncation, reads
 //! the newest index and the batches after it; [`PartitionLog::prepare_append`] does that ahead of time.
 
 use super::append::{AppendOutcome, rejected};
-use super::{Inner, PartitionLog};
+use super::{LogState, PartitionLog};
 use crate::error::{AppendError, ReadError};
 use crate::producers::Producers;
-use crate::transactions::SkippedHole;
+use crate::transactions::SkippedRange;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -64,8 +64,8 @@ impl PartitionLog {
     }
 
     /// Makes [`has_transactions`](Self::has_transactions) agree with the batches. Returns whether it has changed.
-    pub(crate) fn publish_transactions(&self, inner: &Inner) -> bool {
-        inner.transactions.first.is_some() && !self.transactional.swap(true, Ordering::AcqRel)
+    pub(crate) fn publish_transactions(&self, state: &LogState) -> bool {
+        state.transactions.first.is_some() && !self.transactional.swap(true, Ordering::AcqRel)
     }
 
     /// Appends a marker as the leader of `epoch`. It ends the producer's open transaction, if there is one, and raises
@@ -80,25 +80,25 @@ impl PartitionLog {
         self: &Arc<Self>,
         marker: &Marker,
         epoch: LeaderEpoch,
-        now_ms: i64,
+        wall_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         if marker.producer.get() < 0 || marker.epoch.get() < 0 {
             return Err(AppendError::Invalid("a marker needs a producer id and an epoch".to_owned()));
         }
-        let mut bytes = marker.to_batch(now_ms).to_vec();
+        let mut bytes = marker.to_batch(wall_ms).to_vec();
         match self.shared.admit(bytes.len()) {
             Ok(()) | Err(AppendError::StorageFull) => {}
             Err(error) => return Err(error),
         }
         write_leader_epoch(&mut bytes, epoch);
-        let mut inner = self.lock();
-        inner.usable()?;
-        assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
-        let offset = inner.end;
+        let mut state = self.lock();
+        state.usable()?;
+        assert!(state.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
+        let offset = state.end;
         write_base_offset(&mut bytes, offset);
         let header = BatchHeader::parse(&bytes).map_err(rejected)?;
-        self.write_batches(&mut inner, &Bytes::from(bytes), &[header], self.shared.time(now_ms), &[], true)?;
-        drop(inner);
+        self.write_batches(&mut state, &Bytes::from(bytes), &[header], self.shared.time(wall_ms), &[], true)?;
+        drop(state);
         self.after_append();
         Ok(AppendOutcome {
             base_offset: offset,
@@ -117,17 +117,17 @@ impl PartitionLog {
         self: &Arc<Self>,
         id: ProducerId,
     ) -> Result<Option<ProducerTransaction>, ReadError> {
-        let mut inner = self.lock();
-        let found = self.with_producers(&mut inner, |producers| {
+        let mut state = self.lock();
+        let found = self.with_producers(&mut state, |producers| {
             let progress = producers.transactions.of(id);
             let epoch = producers.epoch_of(id)?;
             Some(ProducerTransaction { epoch, open: progress.open, last_ended: progress.last_ended })
         })?;
-        found.and_then(|found| found.open).map_or(Ok(()), |first| inner.check_open(first))?;
+        found.and_then(|found| found.open).map_or(Ok(()), |first| state.check_open(first))?;
         Ok(found)
     }
 
-    /// Whether the log knows a producer only by its markers. It then takes any sequence in their epoch.
+    /// Whether the log knows a producer only by its markers. It then accepts any sequence in their epoch.
     pub fn has_only_markers_of(self: &Arc<Self>, id: ProducerId) -> bool {
         let found =
             self.with_producers(&mut self.lock(), |producers| producers.transactions.has_only_markers(id));
@@ -138,10 +138,10 @@ impl PartitionLog {
     /// serves for a batch whose transaction has ended.
     pub fn duplicate_of(self: &Arc<Self>, batch: &[u8]) -> Option<AppendError> {
         let mut header = *batch.first_chunk::<HEADER_BYTES>()?;
-        let mut inner = self.lock();
-        write_base_offset(&mut header, inner.end);
+        let mut state = self.lock();
+        write_base_offset(&mut header, state.end);
         let header = BatchHeader::parse(&header).ok()?;
-        let refusal = self.with_producers(&mut inner, |producers| producers.check(&[header])).ok()?.err();
+        let refusal = self.with_producers(&mut state, |producers| producers.check(&[header])).ok()?.err();
         refusal.filter(|refusal| matches!(refusal, AppendError::Duplicate { .. }))
     }
 
@@ -151,8 +151,8 @@ impl PartitionLog {
         if !self.has_transactions() {
             return Ok(Vec::new());
         }
-        let mut inner = self.lock();
-        let mut open: Vec<OpenTransaction> = self.with_producers(&mut inner, |producers| {
+        let mut state = self.lock();
+        let mut open: Vec<OpenTransaction> = self.with_producers(&mut state, |producers| {
             let describe = |(first_offset, producer)| {
                 let last_ended = producers.transactions.of(producer).last_ended;
                 Some(OpenTransaction {
@@ -164,51 +164,52 @@ impl PartitionLog {
             };
             producers.transactions.open().filter_map(describe).collect()
         })?;
-        open.retain(|open| inner.check_open(open.first_offset).is_ok());
+        open.retain(|open| state.check_open(open.first_offset).is_ok());
         Ok(open)
     }
 
-    /// Returns the end of what readers of committed records may read: the first offset of the oldest transaction that is
-    /// open or whose marker is not below `high_watermark`. It is at most the high watermark, and no transaction holds it
-    /// below the log start. Takes no lock for a log without transactions.
+    /// Returns the last stable offset, up to which readers of committed records may read: the first offset of the
+    /// oldest transaction that is open or whose marker is not below `high_watermark`. It is at most the high watermark,
+    /// and no transaction holds it below the log start. Takes no lock for a log without transactions.
     ///
-    /// While the state of a log with transactions cannot be read, it is the log start. Do not hand that out as an
-    /// offset to begin at: use [`exact_stable_end`](Self::exact_stable_end).
-    pub fn stable_end(self: &Arc<Self>, high_watermark: Offset) -> Offset {
-        self.try_stable_end(high_watermark).unwrap_or_else(|_| self.log_start().min(high_watermark))
+    /// While the state of a log with transactions cannot be read, it is the log start. Do not give that to a consumer
+    /// as its starting offset: use [`exact_last_stable_offset`](Self::exact_last_stable_offset).
+    pub fn last_stable_offset(self: &Arc<Self>, high_watermark: Offset) -> Offset {
+        self.try_last_stable_offset(high_watermark).unwrap_or_else(|_| self.log_start().min(high_watermark))
     }
 
-    /// Like [`stable_end`](Self::stable_end), but fails if the log has transactions and cannot be read.
-    pub fn try_stable_end(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
+    /// Like [`last_stable_offset`](Self::last_stable_offset), but fails if the log has transactions and cannot be read.
+    pub fn try_last_stable_offset(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
         if !self.has_transactions() {
             return Ok(high_watermark);
         }
-        let mut inner = self.lock();
-        self.with_producers(&mut inner, |_| ())?;
-        Ok(inner.stable_end(high_watermark))
+        let mut state = self.lock();
+        self.with_producers(&mut state, |_| ())?;
+        Ok(state.last_stable_offset(high_watermark))
     }
 
-    /// Like [`try_stable_end`](Self::try_stable_end), but fails while a damaged range may hide an open transaction. The
-    /// stable end then stays before that range, and may have been higher.
-    pub fn exact_stable_end(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
+    /// Like [`try_last_stable_offset`](Self::try_last_stable_offset), but fails while a damaged range may hide an open
+    /// transaction. The last stable offset then stays before that range, and may have been higher.
+    pub fn exact_last_stable_offset(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
         if !self.has_transactions() {
             return Ok(high_watermark);
         }
-        let mut inner = self.lock();
-        self.with_producers(&mut inner, |_| ())?;
-        match inner.hiding_hole().filter(|hole| hole.start < high_watermark) {
-            Some(hole) => Err(ReadError::DamagedRange { from: hole.start.max(inner.start), to: hole.end }),
-            None => Ok(inner.stable_end(high_watermark)),
+        let mut state = self.lock();
+        self.with_producers(&mut state, |_| ())?;
+        match state.range_hiding_transaction().filter(|range| range.start < high_watermark) {
+            Some(range) => Err(ReadError::DamagedRange { from: range.start.max(state.start), to: range.end }),
+            None => Ok(state.last_stable_offset(high_watermark)),
         }
     }
 
-    /// Like [`stable_end`](Self::stable_end), but never waits for the disk. `None`: the state is not in memory.
-    pub fn stable_end_cached(&self, high_watermark: Offset) -> Option<Offset> {
+    /// Like [`last_stable_offset`](Self::last_stable_offset), but never waits for the disk. `None`: the state is not in
+    /// memory.
+    pub fn cached_last_stable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         if !self.has_transactions() {
             return Some(high_watermark);
         }
-        let inner = self.lock();
-        inner.loaded.is_some().then(|| inner.stable_end(high_watermark))
+        let state = self.lock();
+        state.append_state.is_some().then(|| state.last_stable_offset(high_watermark))
     }
 
     /// Keeps retention and compaction below the oldest marker that this leader has not yet confirmed to the cluster, so
@@ -218,7 +219,7 @@ impl PartitionLog {
     }
 
     /// Loads the state of a log with transactions without holding its lock. A failure is noted in the log, and
-    /// [`Inner::removal_bound`] then allows nothing.
+    /// [`LogState::removal_bound`] then allows nothing.
     pub(crate) fn restore_transactions(self: &Arc<Self>) {
         if self.has_transactions() {
             let _ = self.load_unlocked();
@@ -228,38 +229,44 @@ impl PartitionLog {
     /// Calls `read` with the producers, which are loaded first if need be.
     pub(super) fn with_producers<T>(
         self: &Arc<Self>,
-        inner: &mut Inner,
+        state: &mut LogState,
         read: impl FnOnce(&Producers) -> T,
     ) -> Result<T, ReadError> {
-        inner.check_readable(inner.start)?;
-        let found = inner.load(&self.shared, self.tp).map(|loaded| read(&loaded.producers));
-        found.map_err(|fault| self.read_error(inner, fault))
+        state.check_readable(state.start)?;
+        let found = state.load(&self.shared, self.tp).map(|append_state| read(&append_state.producers));
+        found.map_err(|fault| self.read_error(state, fault))
     }
 }
 
-impl Inner {
-    /// Checks that the transaction that seems open from `first` on has not ended in a hole.
+impl LogState {
+    /// Checks that the transaction that seems open from `first` on has not ended in a damaged range.
     fn check_open(&self, first: Offset) -> Result<(), ReadError> {
-        self.loaded.iter().try_for_each(|loaded| SkippedHole::check(&loaded.skipped, &(first..first.plus(1))))
+        self.append_state
+            .iter()
+            .try_for_each(|append_state| SkippedRange::check(&append_state.skipped, &(first..first.plus(1))))
     }
 
-    /// The first hole around which the state was built, and in which an open transaction may begin.
-    fn hiding_hole(&self) -> Option<&Range<Offset>> {
-        let mut holes = self.loaded.iter().flat_map(|loaded| &loaded.skipped).map(|hole| &hole.offsets);
-        holes.find(|hole| hole.end > self.start && self.transactions.begin_below(hole.end))
+    /// The first damaged range around which the state was built, and in which an open transaction may begin.
+    fn range_hiding_transaction(&self) -> Option<&Range<Offset>> {
+        let mut ranges = self
+            .append_state
+            .iter()
+            .flat_map(|append_state| &append_state.skipped)
+            .map(|range| &range.offsets);
+        ranges.find(|range| range.end > self.start && self.transactions.begin_below(range.end))
     }
 
-    /// The stable end, or the start of a hole that may hide an earlier one.
-    pub(crate) fn stable_end(&self, high_watermark: Offset) -> Offset {
-        let known = self.known_stable_end(high_watermark);
-        self.hiding_hole().map_or(known, |hole| known.min(hole.start.max(self.start)))
+    /// The last stable offset, or the start of a damaged range that may hide an earlier one.
+    pub(crate) fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        let known = self.known_last_stable_offset(high_watermark);
+        self.range_hiding_transaction().map_or(known, |range| known.min(range.start.max(self.start)))
     }
 
-    /// The stable end of the known transactions; the log start while their state is not loaded.
-    fn known_stable_end(&self, high_watermark: Offset) -> Offset {
-        let stable = match &self.loaded {
+    /// The last stable offset of the known transactions; the log start while their state is not loaded.
+    fn known_last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        let stable = match &self.append_state {
             _ if self.transactions.first.is_none() => high_watermark,
-            Some(loaded) => loaded.producers.transactions.stable_end(high_watermark),
+            Some(append_state) => append_state.producers.transactions.last_stable_offset(high_watermark),
             None => self.start,
         };
         stable.max(self.start).min(high_watermark)
@@ -267,7 +274,7 @@ impl Inner {
 
     /// The offset below which retention and compaction may remove batches.
     pub(crate) fn removal_bound(&self) -> Offset {
-        let stable = self.known_stable_end(self.retention_bound);
+        let stable = self.known_last_stable_offset(self.retention_bound);
         let stable = self.uncopied.map_or(stable, |first| first.min(stable));
         self.unconfirmed_marker.map_or(stable, |marker| marker.min(stable))
     }

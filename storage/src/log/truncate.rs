@@ -4,13 +4,13 @@
 //! They change no file: a segment that is cut keeps its bytes and is closed, the log continues in a new file,
 //! and files that are no longer needed are removed after the next checkpoint.
 
-use super::{Health, Inner, PartitionLog, StorageFault};
-use crate::damage::{Boundary, Piece, keep_copies};
+use super::{LogState, LogStatus, PartitionLog, StorageFault};
+use crate::damage::{Boundary, SegmentPart, keep_copies};
 use crate::error::{LogError, RepairError};
+use crate::file_numbers;
 use crate::journal::Op;
-use crate::numbers;
 use crate::segment::Segment;
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,21 +21,21 @@ impl PartitionLog {
     /// or beyond the log end. If `end` is below the log start, the log is reset to `end`. Returns the new log
     /// end.
     pub fn truncate_to(self: &Arc<Self>, end: Offset) -> Result<Offset, LogError> {
-        let mut inner = self.lock();
-        inner.usable()?;
-        if end >= inner.end {
-            return Ok(inner.end);
+        let mut state = self.lock();
+        state.usable()?;
+        if end >= state.end {
+            return Ok(state.end);
         }
-        if end < inner.start {
-            return Ok(self.reset_locked(&mut inner, end));
+        if end < state.start {
+            return Ok(self.reset_locked(&mut state, end));
         }
-        let end = match inner.cut(&self.shared, self.tp, end) {
+        let end = match state.cut(&self.shared, self.tp, end) {
             Ok(end) => end,
-            Err(fault) => return Err(self.log_error(&mut inner, fault)),
+            Err(fault) => return Err(self.log_error(&mut state, fault)),
         };
-        let op = Op::Truncate { end, next_number: inner.next_number };
-        self.journal(&mut inner, op);
-        drop(inner);
+        let op = Op::Truncate { end, next_number: state.next_number };
+        self.journal(&mut state, op);
+        drop(state);
         self.shared.journal.wake();
         Ok(end)
     }
@@ -43,19 +43,19 @@ impl PartitionLog {
     /// Removes all records: the log is empty and starts and ends at `start`. This also clears damage, since
     /// no damaged record is left.
     pub fn reset_to(self: &Arc<Self>, start: Offset) -> Result<(), LogError> {
-        let mut inner = self.lock();
-        match inner.usable() {
+        let mut state = self.lock();
+        match state.usable() {
             Ok(()) | Err(LogError::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
-        self.reset_locked(&mut inner, start);
+        self.reset_locked(&mut state, start);
         Ok(())
     }
 
-    fn reset_locked(self: &Arc<Self>, inner: &mut Inner, start: Offset) -> Offset {
-        inner.reset(&self.shared, self.tp, start);
-        let op = Op::Reset { start, next_number: inner.next_number };
-        self.journal(inner, op);
+    fn reset_locked(self: &Arc<Self>, state: &mut LogState, start: Offset) -> Offset {
+        state.reset(&self.shared, self.tp, start);
+        let op = Op::Reset { start, next_number: state.next_number };
+        self.journal(state, op);
         self.shared.journal.wake();
         start
     }
@@ -64,57 +64,57 @@ impl PartitionLog {
     /// leader says). Does nothing if the log start is already there or above. If `to` is beyond the log end,
     /// the log is reset to it.
     pub fn advance_log_start(self: &Arc<Self>, to: Offset) -> Result<(), LogError> {
-        let mut inner = self.lock();
-        inner.usable()?;
-        if to <= inner.start {
+        let mut state = self.lock();
+        state.usable()?;
+        if to <= state.start {
             return Ok(());
         }
-        if to > inner.end {
-            self.reset_locked(&mut inner, to);
+        if to > state.end {
+            self.reset_locked(&mut state, to);
             return Ok(());
         }
-        self.raise_start(&mut inner, to);
+        self.raise_start(&mut state, to);
         Ok(())
     }
 
     /// Raises the log start. The caller holds the lock; `to` is above the log start and at most the log end.
-    pub(crate) fn raise_start(self: &Arc<Self>, inner: &mut Inner, to: Offset) {
-        inner.advance_start(&self.shared, self.tp, to);
-        let op = Op::AdvanceStart { start: to, next_number: inner.next_number };
-        self.journal(inner, op);
+    pub(crate) fn raise_start(self: &Arc<Self>, state: &mut LogState, to: Offset) {
+        state.advance_start(&self.shared, self.tp, to);
+        let op = Op::AdvanceStart { start: to, next_number: state.next_number };
+        self.journal(state, op);
         self.shared.journal.wake();
     }
 
-    /// Marks the log as damaged from `from` on because of something that its bytes do not show. The mark is durable
+    /// Marks the log as damaged from `from` on for a reason that its bytes do not show. The mark is durable
     /// soon after, and stays until the repair.
     pub fn mark_damaged(self: &Arc<Self>, from: Offset) {
         self.note_damage(&mut self.lock(), from);
     }
 
-    pub(crate) fn note_damage(self: &Arc<Self>, inner: &mut Inner, from: Offset) {
-        if inner.health == Health::Deleted || inner.damaged.is_some_and(|known| known <= from) {
+    pub(crate) fn note_damage(self: &Arc<Self>, state: &mut LogState, from: Offset) {
+        if state.status == LogStatus::Deleted || state.lost_end_mark.is_some_and(|known| known <= from) {
             return;
         }
         tracing::error!(log = %self.tp, %from, "the log is damaged: it cannot be read or written until it is repaired");
-        let from = from.max(inner.start).min(inner.end);
-        inner.damaged = Some(from);
-        self.update_suspects(inner);
-        inner.cache.clear(&self.shared.cache);
-        self.journal(inner, Op::Damage { from });
+        let from = from.max(state.start).min(state.end);
+        state.lost_end_mark = Some(from);
+        self.update_suspects(state);
+        state.cache.clear(&self.shared.cache);
+        self.journal(state, Op::Damage { from });
         self.shared.journal.wake();
     }
 
     /// Truncates the log at the mark of a lost end and removes the mark. The segments that lose batches are kept in
     /// `orphaned/`. Call it only after the controller's image shows that the damage was reported. Returns the new log end.
-    pub fn repair(self: &Arc<Self>) -> Result<Offset, LogError> {
-        if let Some(from) = self.damaged() {
+    pub fn truncate_lost_end(self: &Arc<Self>) -> Result<Offset, LogError> {
+        if let Some(from) = self.lost_end_mark() {
             self.keep_segments(from).map_err(|error| LogError::Failed(error.to_string()))?;
         }
-        self.cut_damage()
+        self.truncate_at_mark()
     }
 
-    /// Copies the segments with records from `from` on durably to `orphaned/`: the slow half of [`repair`](Self::repair).
-    /// Returns the new directory, if there was something to copy.
+    /// Copies the segments with records from `from` on durably to `orphaned/`: the slow half of
+    /// [`truncate_lost_end`](Self::truncate_lost_end). Returns the new directory, if there was something to copy.
     pub fn keep_segments(&self, from: Offset) -> Result<Option<PathBuf>, RepairError> {
         let kept: Vec<Segment> = self.lock().segments.iter().filter(|it| it.end > from).copied().collect();
         if kept.is_empty() { Ok(None) } else { keep_copies(self, &kept) }
@@ -125,31 +125,32 @@ impl PartitionLog {
         Ok(self.shared.disk.remove_dir_all(dir)?)
     }
 
-    /// Like [`repair`](Self::repair), after [`keep_segments`](Self::keep_segments) has kept the batches behind the mark.
-    pub fn cut_damage(self: &Arc<Self>) -> Result<Offset, LogError> {
-        let mut inner = self.lock();
-        match inner.usable() {
-            Ok(()) => return Ok(inner.end),
+    /// Like [`truncate_lost_end`](Self::truncate_lost_end), after [`keep_segments`](Self::keep_segments) has kept the
+    /// batches behind the mark.
+    pub fn truncate_at_mark(self: &Arc<Self>) -> Result<Offset, LogError> {
+        let mut state = self.lock();
+        match state.usable() {
+            Ok(()) => return Ok(state.end),
             Err(LogError::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
-        let from = inner.damaged.expect("it is damaged");
-        let end = match inner.repair_from(&self.shared, self.tp, from) {
+        let from = state.lost_end_mark.expect("it is damaged");
+        let end = match state.truncate_lost_end_at(&self.shared, self.tp, from) {
             Ok(end) => end,
-            Err(fault) => return Err(self.log_error(&mut inner, fault)),
+            Err(fault) => return Err(self.log_error(&mut state, fault)),
         };
-        let op = Op::Repair { end, next_number: inner.next_number };
-        self.journal(&mut inner, op);
-        drop(inner);
+        let op = Op::Repair { end, next_number: state.next_number };
+        self.journal(&mut state, op);
+        drop(state);
         self.shared.journal.wake();
         Ok(end)
     }
 
-    fn log_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> LogError {
+    fn log_error(self: &Arc<Self>, state: &mut LogState, fault: StorageFault) -> LogError {
         match fault {
-            StorageFault::Damaged(from) => LogError::Failed(self.note_suspect(inner, from)),
+            StorageFault::Damaged(from) => LogError::Failed(self.note_suspect(state, from)),
             StorageFault::Unreadable(from, error) => {
-                self.note_unreadable(inner, from, &error);
+                self.note_unreadable(state, from, &error);
                 LogError::Failed(error.to_string())
             }
             StorageFault::Full => LogError::Failed("the disk is full".to_owned()),
@@ -162,11 +163,11 @@ impl PartitionLog {
     }
 }
 
-impl Inner {
+impl LogState {
     /// Truncates the log to `end`, or to the start of the batch that holds it; `start ≤ end < log end`.
     pub(crate) fn cut(
         &mut self,
-        shared: &Shared,
+        shared: &StoreState,
         tp: TopicPartition,
         end: Offset,
     ) -> Result<Offset, StorageFault> {
@@ -182,47 +183,47 @@ impl Inner {
         Ok(self.cut_found(shared, tp, at, kept))
     }
 
-    /// Returns a segment without the batch that holds `end` and all later batches. A hole that holds `end` stays up to
-    /// there, because its records may be acknowledged.
+    /// Returns a segment without the batch that holds `end` and all later batches. A damaged range that holds `end`
+    /// stays up to there, because its records may be acknowledged.
     fn find_cut(
         &mut self,
-        shared: &Shared,
+        shared: &StoreState,
         tp: TopicPartition,
         segment: &Segment,
         end: Offset,
     ) -> Result<Segment, StorageFault> {
-        let view = self.view(tp);
-        let walk = view.walk(shared, *segment);
-        // From an entry before `end`, so that the walk finds a hole that holds `end`.
+        let snapshot = self.snapshot(tp);
+        let walk = snapshot.walk(shared, *segment);
+        // From an entry before `end`, so that the walk finds a damaged range that holds `end`.
         let indexed = walk.index().map(|index| index.before_offset_with_timestamp(end.plus(-1)));
         let (bytes, offset, max_timestamp) = indexed.unwrap_or((0, segment.base, -1));
         let mut kept = Segment { bytes, end: offset, max_timestamp, ..*segment };
-        let walked = walk.run(Boundary::end_of(&kept), |piece| {
-            match piece {
-                Piece::Batch(header, _) if header.next_offset() > end => return ControlFlow::Break(()),
-                Piece::Batch(header, batch) => {
+        let walked = walk.run(Boundary::end_of(&kept), |part| {
+            match part {
+                SegmentPart::Batch(header, _) if header.next_offset() > end => return ControlFlow::Break(()),
+                SegmentPart::Batch(header, batch) => {
                     kept.bytes += batch.len() as u64;
                     kept.end = header.next_offset();
                     kept.max_timestamp = kept.max_timestamp.max(header.max_timestamp());
                 }
-                Piece::Hole(hole) => {
-                    kept.bytes = hole.to.position;
-                    kept.end = hole.to.offset.min(end);
+                SegmentPart::Damaged(range) => {
+                    kept.bytes = range.to.position;
+                    kept.end = range.to.offset.min(end);
                 }
             }
             if kept.end < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        self.note_findings(shared, tp, &view);
+        self.note_findings(shared, tp, &snapshot);
         walked?;
-        if let Some(hole) = self.damage.of(segment).iter().rfind(|hole| hole.from.offset < kept.end) {
-            kept.bytes = kept.bytes.max(hole.to.position);
+        if let Some(range) = self.damage.of(segment).iter().rfind(|range| range.from.offset < kept.end) {
+            kept.bytes = kept.bytes.max(range.to.position);
             kept.max_timestamp = segment.max_timestamp;
         }
         assert!(kept.end <= end, "a truncation keeps no offset at or above the new end");
         Ok(kept)
     }
 
-    fn cut_found(&mut self, shared: &Shared, tp: TopicPartition, at: usize, mut kept: Segment) -> Offset {
+    fn cut_found(&mut self, shared: &StoreState, tp: TopicPartition, at: usize, mut kept: Segment) -> Offset {
         // If the log starts inside the batch that is removed, the log is now empty.
         let end = kept.end.max(self.start);
         let keep = kept.bytes > 0 && kept.end > self.start;
@@ -240,16 +241,16 @@ impl Inner {
     }
 
     /// Adjusts all other state to a new, smaller log end.
-    fn lower_end(&mut self, shared: &Shared, end: Offset) {
+    fn lower_end(&mut self, shared: &StoreState, end: Offset) {
         self.epochs.truncate(end);
-        self.loaded = None;
+        self.append_state = None;
         self.dedup.cut(end);
         self.cache.truncate(&shared.cache, end);
         self.truncations += 1;
         self.held = None;
         self.flushed = self.flushed.min(end);
         self.hold = self.hold.map(|hold| hold.min(end));
-        self.damaged = self.damaged.map(|from| from.min(end));
+        self.lost_end_mark = self.lost_end_mark.map(|from| from.min(end));
         self.damage.cut(end);
         self.compacted_to = self.compacted_to.min(end);
         self.restored.end = self.restored.end.min(end);
@@ -258,14 +259,14 @@ impl Inner {
         self.transactions.decided_to = self.transactions.decided_to.min(end);
     }
 
-    pub(crate) fn reset(&mut self, shared: &Shared, tp: TopicPartition, start: Offset) {
+    pub(crate) fn reset(&mut self, shared: &StoreState, tp: TopicPartition, start: Offset) {
         while !self.segments.is_empty() {
             self.drop_segment_at(shared, tp, self.segments.len() - 1);
         }
         // Leaves a gap in the file numbers. Without the journal, recovery adopts files with consecutive
         // numbers; if the journal entry of this reset is lost, it must not continue from the old files into
         // the new ones.
-        self.next_number = numbers::after(self.next_number);
+        self.next_number = file_numbers::after(self.next_number);
         self.start = start;
         self.end = start;
         self.cache.clear(&shared.cache);
@@ -278,13 +279,13 @@ impl Inner {
         // `start`.
         self.flushed = if self.journaled { Offset::ZERO } else { start };
         self.hold = self.hold.map(|_| start);
-        self.unmark();
+        self.clear_lost_end_mark();
     }
 
-    pub(crate) fn advance_start(&mut self, shared: &Shared, tp: TopicPartition, to: Offset) {
+    pub(crate) fn advance_start(&mut self, shared: &StoreState, tp: TopicPartition, to: Offset) {
         assert!(self.start < to && to <= self.end, "the log start stays in the log");
         self.cache.drop_below(&shared.cache, to);
-        let loses_hole = self.damage.after(self.start).len() > self.damage.after(to).len();
+        let loses_damaged_range = self.damage.after(self.start).len() > self.damage.after(to).len();
         self.start = to;
         if self.segments.back().is_some_and(|last| last.end <= to) {
             self.close_active(shared, tp);
@@ -292,7 +293,7 @@ impl Inner {
         while self.segments.front().is_some_and(|segment| segment.end <= to) {
             self.drop_segment_at(shared, tp, 0);
         }
-        if loses_hole {
+        if loses_damaged_range {
             self.forget_incomplete_state(shared, tp, to);
         }
         self.epochs.advance_start(to);
@@ -302,9 +303,9 @@ impl Inner {
     }
 
     /// Truncates at `from`, and removes the mark.
-    pub(crate) fn repair_from(
+    pub(crate) fn truncate_lost_end_at(
         &mut self,
-        shared: &Shared,
+        shared: &StoreState,
         tp: TopicPartition,
         from: Offset,
     ) -> Result<Offset, StorageFault> {
@@ -317,14 +318,14 @@ impl Inner {
             self.lower_end(shared, self.end);
             self.end
         };
-        self.unmark();
+        self.clear_lost_end_mark();
         Ok(end)
     }
 
     /// Removes the mark of damage. The present log end is accepted as complete.
-    pub(crate) fn unmark(&mut self) {
-        self.damaged = None;
-        self.doubt = None;
+    pub(crate) fn clear_lost_end_mark(&mut self) {
+        self.lost_end_mark = None;
+        self.failed_read = None;
         self.ends_whole = true;
     }
 }

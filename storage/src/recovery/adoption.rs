@@ -12,10 +12,10 @@
 use super::files::BUFFER_BYTES;
 use super::replay::{RecoveringLog, Replay, lower_mark, retry_unreadable};
 use crate::disk::DiskFile;
+use crate::file_numbers;
 use crate::journal::Op;
 use crate::journal::format::Reference;
-use crate::log::{Inner, StorageFault, open_segment};
-use crate::numbers;
+use crate::log::{LogState, StorageFault, open_segment};
 use crate::segment::{Scanner, Segment};
 use std::io::{self, IoSlice};
 use std::ops::{ControlFlow, Range};
@@ -35,15 +35,15 @@ impl Replay<'_> {
         let reaches_entry = match *next {
             Op::Append { base, number, .. } | Op::Reference(Reference { base, number, .. }) => {
                 self.adopt(tp, log, number, Some(base))?;
-                let inner = log.log.lock();
-                let is_in_file = inner.active().is_some_and(|active| active.number == number)
-                    || inner.next_number == number && log.files.segments.contains_key(&(number, base));
-                is_in_file && (inner.end == base || log.adopts && inner.end > base)
+                let state = log.log.lock();
+                let is_in_file = state.active().is_some_and(|active| active.number == number)
+                    || state.next_number == number && log.files.segments.contains_key(&(number, base));
+                is_in_file && (state.end == base || log.adopts && state.end > base)
             }
             Op::Truncate { end, next_number } | Op::Repair { end, next_number } => {
                 self.adopt(tp, log, next_number, None)?;
-                let inner = log.log.lock();
-                inner.next_number == next_number && inner.end >= end
+                let state = log.log.lock();
+                state.next_number == next_number && state.end >= end
             }
             Op::Reset { .. } => true,
             Op::AdvanceStart { .. } | Op::Damage { .. } | Op::Create { .. } | Op::Delete => return Ok(()),
@@ -69,27 +69,27 @@ impl Replay<'_> {
             return Ok(());
         }
         let owner = log.log.clone();
-        let inner = &mut *owner.lock();
+        let state = &mut *owner.lock();
         loop {
-            if let Some(active) = inner.active().copied() {
+            if let Some(active) = state.active().copied() {
                 let is_last = active.number == number;
                 let limit = if is_last { until } else { None };
                 if active.number < number || limit.is_some() {
-                    let is_whole = self.adopt_batches(tp, inner, log, &active, limit)?;
+                    let is_whole = self.adopt_batches(tp, state, log, &active, limit)?;
                     // A write that found no space leaves a torn tail, and the log continues in the next file.
-                    if !is_whole && (inner.damaged.is_some() || is_last) {
+                    if !is_whole && (state.lost_end_mark.is_some() || is_last) {
                         return Ok(());
                     }
                 }
             }
-            let next = inner.next_number;
+            let next = state.next_number;
             if next > number || next == number && until.is_none() {
                 return Ok(());
             }
-            if self.begin_next_file(tp, inner, log, next == number)?.is_break() {
+            if self.begin_next_file(tp, state, log, next == number)?.is_break() {
                 return Ok(());
             }
-            assert!(next < inner.next_number, "files are adopted in the order of their numbers");
+            assert!(next < state.next_number, "files are adopted in the order of their numbers");
         }
     }
 
@@ -98,32 +98,32 @@ impl Replay<'_> {
     fn begin_next_file(
         &self,
         tp: TopicPartition,
-        inner: &mut Inner,
+        state: &mut LogState,
         log: &mut RecoveringLog,
         is_last: bool,
     ) -> io::Result<ControlFlow<()>> {
-        let number = inner.next_number;
+        let number = state.next_number;
         // The first batch of a follower's empty log may begin before the log start.
-        let is_empty = inner.start == inner.end;
+        let is_empty = state.start == state.end;
         let file = log
             .files
             .numbered(number)
-            .rfind(|&(base, _)| (is_empty || inner.start <= base) && base <= inner.end);
+            .rfind(|&(base, _)| (is_empty || state.start <= base) && base <= state.end);
         let Some((base, len)) = file else {
             // Files without bytes are left over from a first write that failed.
             let longest = log.files.numbered(number).map(|(_, len)| len).max();
             if is_last || longest != Some(0) {
                 return Ok(ControlFlow::Break(()));
             }
-            inner.next_number = numbers::after(number);
+            state.next_number = file_numbers::after(number);
             return Ok(ControlFlow::Continue(()));
         };
-        if base < inner.end && !is_empty {
-            match retry_unreadable(self.reads, || inner.cut(self.shared, tp, base)) {
+        if base < state.end && !is_empty {
+            match retry_unreadable(self.reads, || state.cut(self.shared, tp, base)) {
                 Ok(end) if end == base => {}
                 Ok(_) => return Ok(ControlFlow::Break(())),
                 Err(StorageFault::Damaged(from)) => {
-                    lower_mark(&mut inner.damaged, from);
+                    lower_mark(&mut state.lost_end_mark, from);
                     log.broken = true;
                     return Ok(ControlFlow::Break(()));
                 }
@@ -136,10 +136,10 @@ impl Replay<'_> {
         if len == 0 && is_last {
             return Ok(ControlFlow::Break(()));
         }
-        inner.next_number = numbers::after(number);
+        state.next_number = file_numbers::after(number);
         if len > 0 {
-            inner.close_active(self.shared, tp);
-            inner.segments.push_back(Segment::new(base, number, self.now_ms));
+            state.close_active(self.shared, tp);
+            state.segments.push_back(Segment::new(base, number, self.wall_ms));
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -148,7 +148,7 @@ impl Replay<'_> {
     fn adopt_batches(
         &self,
         tp: TopicPartition,
-        inner: &mut Inner,
+        state: &mut LogState,
         log: &RecoveringLog,
         active: &Segment,
         until: Option<Offset>,
@@ -158,20 +158,20 @@ impl Replay<'_> {
             return Ok(true);
         }
         let Some(file) = self.retry_read(|| open_segment(self.shared, tp, active))? else {
-            mark_lost_end(inner);
+            mark_lost_end(state);
             return Ok(false);
         };
-        let expected = if active.bytes == 0 { active.base } else { inner.end };
+        let expected = if active.bytes == 0 { active.base } else { state.end };
         let mut scanner = Scanner::new(&*file, active.bytes, len, expected, true);
         let mut is_whole = false;
-        while until.is_none_or(|until| inner.end < until) {
+        while until.is_none_or(|until| state.end < until) {
             let Some(scanned) = self.retry_read(|| scanner.next_batch())? else {
-                mark_lost_end(inner);
+                mark_lost_end(state);
                 break;
             };
             match scanned {
-                Some(Ok((_, header))) if inner.check_continues(&[header]).is_ok() => {
-                    inner.take_in(&header, self.now_ms)
+                Some(Ok((_, header))) if state.check_continues(&[header]).is_ok() => {
+                    state.record_batch(&header, self.wall_ms)
                 }
                 // Bytes that do not continue the log were torn by the crash.
                 Some(_) => break,
@@ -181,10 +181,10 @@ impl Replay<'_> {
                 }
             }
         }
-        let adopted = inner.active().map_or(active.bytes, |active| active.bytes);
+        let adopted = state.active().map_or(active.bytes, |active| active.bytes);
         if !self.write_again(&*file, active.bytes..adopted)? {
-            mark_lost_end(inner);
-            lower_mark(&mut inner.damaged, active.end);
+            mark_lost_end(state);
+            lower_mark(&mut state.lost_end_mark, active.end);
             return Ok(false);
         }
         Ok(is_whole)
@@ -209,7 +209,7 @@ impl Replay<'_> {
 }
 
 /// Marks a log whose files may hold more records than could be read.
-pub(super) fn mark_lost_end(inner: &mut Inner) {
-    lower_mark(&mut inner.damaged, inner.end);
-    inner.ends_whole = false;
+pub(super) fn mark_lost_end(state: &mut LogState) {
+    lower_mark(&mut state.lost_end_mark, state.end);
+    state.ends_whole = false;
 }

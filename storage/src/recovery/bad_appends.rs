@@ -6,7 +6,7 @@
 //! 3. Otherwise the log ends there, unless a later entry cuts the append off.
 
 use super::replay::{RecoveringLog, Replay, retry_unreadable};
-use crate::log::{Inner, StorageFault};
+use crate::log::{LogState, StorageFault};
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;
@@ -90,7 +90,7 @@ impl Replay<'_> {
     /// Applies an append that is bad, or follows bad appends.
     pub(super) fn append_around_damage(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         append: &FoundAppend,
@@ -103,24 +103,24 @@ impl Replay<'_> {
         if let Some(earlier) = &mut log.bad_appends {
             let bad = std::mem::take(&mut earlier.appends);
             let epoch = headers[0].leader_epoch();
-            if bad.is_empty() || inner.epochs.last().unwrap_or(LeaderEpoch(0)) != epoch {
+            if bad.is_empty() || state.epochs.last().unwrap_or(LeaderEpoch(0)) != epoch {
                 return Ok(self.keep_payload(tp, log, append)?);
             }
             // The batches before and after them have the same epoch. Each ends where the next append begins.
             log.bad_appends = None;
             for (bad, next) in bad.iter().zip(bad[1..].iter().chain([append])) {
-                self.append_range(inner, log, bad, bad.base..next.base, epoch)?;
+                self.append_range(state, log, bad, bad.base..next.base, epoch)?;
             }
         }
         let mut rest = append.bytes.clone();
         for header in headers {
             let bytes = rest.split_to(header.size_in_bytes());
             if append.intact || is_valid(&bytes) {
-                self.append(inner, tp, log, append.number, &bytes)?;
+                self.append(state, tp, log, append.number, &bytes)?;
             } else {
                 let bad = FoundAppend { size: bytes.len(), bytes, ..*append };
                 let offsets = header.base_offset()..header.next_offset();
-                self.append_range(inner, log, &bad, offsets, header.leader_epoch())?;
+                self.append_range(state, log, &bad, offsets, header.leader_epoch())?;
             }
         }
         Ok(())
@@ -129,43 +129,43 @@ impl Replay<'_> {
     /// Continues the log with a damaged range in the place of these bytes.
     fn append_range(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         log: &mut RecoveringLog,
         bad: &FoundAppend,
         offsets: Range<Offset>,
         epoch: LeaderEpoch,
     ) -> Result<(), StorageFault> {
         let tp = log.log.topic_partition();
-        let active = inner.active().filter(|active| active.number == bad.number);
+        let active = state.active().filter(|active| active.number == bad.number);
         let (base, position) = active.map_or((offsets.start, 0), |active| (active.base, active.bytes));
         let bytes = position..position + bad.size as u64;
-        let is_possible = offsets.start == inner.end
+        let is_possible = offsets.start == state.end
             && offsets.start < offsets.end
             && offsets.end.get() - base.get() <= i64::from(u32::MAX)
             && bytes.end <= u64::from(u32::MAX)
-            && epoch >= inner.epochs.last().unwrap_or(LeaderEpoch(0));
+            && epoch >= state.epochs.last().unwrap_or(LeaderEpoch(0));
         if !is_possible {
-            return Err(StorageFault::Damaged(inner.end));
+            return Err(StorageFault::Damaged(state.end));
         }
         tracing::error!(log = %tp, from = %offsets.start, to = %offsets.end, "no intact copy of an append was found");
-        self.continue_in(inner, tp, log, bad.number, offsets.start)?;
+        self.continue_in(state, tp, log, bad.number, offsets.start)?;
         if !bad.is_reference() && bad.bytes.len() == bad.size {
             log.buffer.extend_from_slice(&bad.bytes);
             self.buffered += bad.size;
         } else {
-            // The file keeps its bytes there, and the next checkpoint must accept a hole.
-            self.write_buffer_of(inner, tp, log)?;
+            // The file keeps its bytes there, and the next checkpoint must accept a hole in the file.
+            self.write_buffer_of(state, tp, log)?;
             self.shared.files.forget(&(tp, bad.number));
         }
-        let segment = inner.segments.back_mut().expect("the log continues in it");
+        let segment = state.segments.back_mut().expect("the log continues in it");
         segment.bytes = bytes.end;
         segment.end = offsets.end;
-        segment.newest_append_ms = segment.newest_append_ms.max(self.now_ms);
+        segment.newest_append_ms = segment.newest_append_ms.max(self.wall_ms);
         // The timestamps are unknown, and retention must not delete these records too early.
-        segment.max_timestamp = segment.max_timestamp.max(self.now_ms);
-        inner.epochs.assign(epoch, offsets.start);
-        inner.end = offsets.end;
-        inner.note_damaged_range(bad.number, offsets, bytes);
+        segment.max_timestamp = segment.max_timestamp.max(self.wall_ms);
+        state.epochs.assign(epoch, offsets.start);
+        state.end = offsets.end;
+        state.note_damaged_range(bad.number, offsets, bytes);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl Replay<'_> {
     /// missing afterwards. Otherwise the log stays as it is.
     pub(super) fn truncate_bad_appends(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         end: Offset,
@@ -182,8 +182,8 @@ impl Replay<'_> {
         let bad = log.bad_appends.as_mut().expect("the caller has found bad appends");
         // Later appends do not continue these.
         bad.appends.clear();
-        let end = end.max(inner.start);
-        let mut known = inner.end;
+        let end = end.max(state.start);
+        let mut known = state.end;
         let mut size = 0;
         for (header, batch) in BatchIter::new(&bad.intact_prefix).map_while(Result::ok) {
             if header.next_offset() > end {
@@ -192,18 +192,18 @@ impl Replay<'_> {
             known = header.next_offset();
             size += batch.len();
         }
-        if known < end || inner.damaged.is_some_and(|from| from.max(inner.start) < end) {
+        if known < end || state.lost_end_mark.is_some_and(|from| from.max(state.start) < end) {
             return Ok(());
         }
         let number = bad.number;
         let bytes = bad.intact_prefix.slice(..size);
         log.bad_appends = None;
         if size > 0 {
-            self.append(inner, tp, log, number, &bytes)?;
-            self.write_buffer_of(inner, tp, log)?;
+            self.append(state, tp, log, number, &bytes)?;
+            self.write_buffer_of(state, tp, log)?;
         }
-        retry_unreadable(self.reads, || inner.repair_from(self.shared, tp, end))?;
-        inner.next_number = inner.next_number.max(next_number);
+        retry_unreadable(self.reads, || state.truncate_lost_end_at(self.shared, tp, end))?;
+        state.next_number = state.next_number.max(next_number);
         Ok(())
     }
 }

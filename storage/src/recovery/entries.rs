@@ -2,11 +2,11 @@
 
 use super::bad_appends::FoundAppend;
 use super::replay::{RecoveringLog, Replay, lower_mark, retry_unreadable};
+use crate::file_numbers;
 use crate::journal::format::Reference;
 use crate::journal::reader::ReadEntry;
 use crate::journal::{Op, Seq};
-use crate::log::{Inner, LogRecord, PartitionLog, StorageFault};
-use crate::numbers;
+use crate::log::{LogRecord, LogState, PartitionLog, StorageFault};
 use crate::segment::index_name;
 use crate::shared::Garbage;
 use std::io;
@@ -63,14 +63,14 @@ impl Replay<'_> {
     /// Returns the lowest number in a directory without a log, apart from those that deleted logs may have used.
     pub(super) fn first_new_file(&self, tp: TopicPartition) -> Option<u64> {
         let mut numbers = self.dirs.get(&tp)?.segments.keys().map(|(number, _)| *number);
-        numbers.find(|number| *number >= self.shared.next_number() && !numbers::is_compacted(*number))
+        numbers.find(|number| *number >= self.shared.next_number() && !file_numbers::is_compacted(*number))
     }
 
     fn create(&mut self, tp: TopicPartition, seq: u64, start: Offset, next_number: u64) -> io::Result<()> {
         // The log still exists if its deletion was in a lost group.
         self.delete(tp);
         let mut files = self.dirs.remove(&tp).unwrap_or_default();
-        self.drop_obsolete(tp, &mut files, |number, _| !numbers::is_compacted(number));
+        self.drop_obsolete(tp, &mut files, |number, _| !file_numbers::is_compacted(number));
         for (number, base) in std::mem::take(&mut files.indexes) {
             self.remove(tp, &index_name(base, number))?;
         }
@@ -98,15 +98,15 @@ impl Replay<'_> {
     fn delete(&mut self, tp: TopicPartition) {
         let Some(log) = self.logs.remove(&tp) else { return };
         self.buffered -= log.buffer.len();
-        let mut inner = log.log.lock();
-        let start = inner.start;
-        let next_number = inner.next_number;
-        let numbers_end = inner.numbers_end();
-        inner.reset(self.shared, tp, start);
-        drop(inner);
+        let mut state = log.log.lock();
+        let start = state.start;
+        let next_number = state.next_number;
+        let numbers_end = state.numbers_end();
+        state.reset(self.shared, tp, start);
+        drop(state);
         self.shared.raise_number(numbers_end);
         for ((number, base), len) in log.files.segments {
-            if number < next_number || numbers::is_compacted(number) {
+            if number < next_number || file_numbers::is_compacted(number) {
                 self.shared.discard(Garbage::Segment { tp, base, number });
             } else {
                 // No checkpoint lists the file. It may belong to the next log of this name.
@@ -176,13 +176,13 @@ impl Replay<'_> {
         }
         self.adopt_before(tp, log, &entry.op)?;
         let owner = log.log.clone();
-        let inner = &mut *owner.lock();
-        inner.applied_seq = Seq::Known(entry.seq);
+        let state = &mut *owner.lock();
+        state.applied_seq = Seq::Known(entry.seq);
         let applied = match &append {
-            Some(append) => self.apply_append(inner, tp, log, append),
-            None => self.apply_other(inner, tp, log, &entry.op),
+            Some(append) => self.apply_append(state, tp, log, append),
+            None => self.apply_other(state, tp, log, &entry.op),
         };
-        log.note_outcome(inner, applied)?;
+        log.note_outcome(state, applied)?;
         if log.broken
             && let Some(append) = &append
         {
@@ -199,7 +199,7 @@ impl Replay<'_> {
                 // With the batch at `start`, if there is one. Otherwise its file would seem to hold only deleted
                 // records, and be dropped with all that follows.
                 let until = Offset(start.0.saturating_add(1));
-                self.adopt(tp, log, numbers::before(next_number), Some(until))
+                self.adopt(tp, log, file_numbers::before(next_number), Some(until))
             }
             Op::Reset { next_number, .. }
             | Op::Truncate { next_number, .. }
@@ -212,7 +212,7 @@ impl Replay<'_> {
 
     fn apply_append(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         append: &FoundAppend,
@@ -220,16 +220,16 @@ impl Replay<'_> {
         if log.broken {
             Ok(())
         } else if append.intact && log.bad_appends.is_none() {
-            self.append(inner, tp, log, append.number, &append.bytes)
+            self.append(state, tp, log, append.number, &append.bytes)
         } else {
-            self.append_around_damage(inner, tp, log, append)
+            self.append_around_damage(state, tp, log, append)
         }
     }
 
     /// Applies an operation that adds no batch.
     fn apply_other(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         op: &Op,
@@ -239,44 +239,44 @@ impl Replay<'_> {
             Op::Create { .. } | Op::Delete | Op::Append { .. } | Op::Reference(_) => {}
             // A reset discards everything before it, damaged or not.
             Op::Reset { start, next_number } => {
-                inner.reset(shared, tp, start);
-                inner.next_number = inner.next_number.max(next_number);
+                state.reset(shared, tp, start);
+                state.next_number = state.next_number.max(next_number);
                 log.broken = false;
                 log.bad_appends = None;
                 log.later_start = Offset::ZERO;
             }
-            Op::Damage { from } => lower_mark(&mut inner.damaged, from),
+            Op::Damage { from } => lower_mark(&mut state.lost_end_mark, from),
             _ if log.broken => {}
             Op::Truncate { end, next_number } | Op::Repair { end, next_number }
                 if log.bad_appends.is_some() =>
             {
-                self.truncate_bad_appends(inner, tp, log, end, next_number)?;
+                self.truncate_bad_appends(state, tp, log, end, next_number)?;
             }
             Op::Truncate { end, next_number } => {
-                inner.next_number = inner.next_number.max(next_number);
-                let end = end.max(inner.start);
-                if end < inner.end {
-                    retry_unreadable(self.reads, || inner.cut(shared, tp, end))?;
+                state.next_number = state.next_number.max(next_number);
+                let end = end.max(state.start);
+                if end < state.end {
+                    retry_unreadable(self.reads, || state.cut(shared, tp, end))?;
                 }
             }
             Op::Repair { end, next_number } => {
-                inner.next_number = inner.next_number.max(next_number);
-                retry_unreadable(self.reads, || inner.repair_from(shared, tp, end))?;
+                state.next_number = state.next_number.max(next_number);
+                retry_unreadable(self.reads, || state.truncate_lost_end_at(shared, tp, end))?;
             }
             Op::AdvanceStart { start, .. } if log.has_gap || log.bad_appends.is_some() => {
                 log.later_start = start
             }
             Op::AdvanceStart { start, next_number } => {
-                if inner.start < start && start <= inner.end {
-                    inner.advance_start(shared, tp, start);
-                } else if start > inner.end && log.adopts {
+                if state.start < start && start <= state.end {
+                    state.advance_start(shared, tp, start);
+                } else if start > state.end && log.adopts {
                     // The records up to `start` were not synced, and they were going to be deleted anyway.
                     // Unlike a reset this leaves no gap in the file numbers, because the log continued in the
                     // file of the entry's next number.
-                    let next_number = inner.next_number.max(next_number);
-                    inner.reset(shared, tp, start);
-                    inner.next_number = next_number;
-                } else if start > inner.end {
+                    let next_number = state.next_number.max(next_number);
+                    state.reset(shared, tp, start);
+                    state.next_number = next_number;
+                } else if start > state.end {
                     log.broken = true;
                 }
             }
@@ -289,14 +289,14 @@ impl RecoveringLog {
     /// Ends the replay of this log if an operation does not fit it. Other faults prevent the start.
     pub(super) fn note_outcome(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         done: Result<(), StorageFault>,
     ) -> io::Result<()> {
         match done {
             Ok(()) => Ok(()),
             Err(StorageFault::Damaged(from)) => {
-                let from = from.max(inner.start).min(inner.end);
-                lower_mark(&mut inner.damaged, from);
+                let from = from.max(state.start).min(state.end);
+                lower_mark(&mut state.lost_end_mark, from);
                 self.broken = true;
                 Ok(())
             }

@@ -2,7 +2,7 @@
 
 use super::replay::{RecoveringLog, Replay};
 use crate::disk::{BLOCK, DiskFile, OpenMode, is_device_error};
-use crate::log::{Inner, LeftOver, StorageFault, open_segment, segment_path, unreadable_page};
+use crate::log::{ExistingBytes, LogState, StorageFault, open_segment, segment_path, unreadable_page};
 use crate::segment::{Segment, log_dir};
 use bytes::Bytes;
 use std::io::{self, IoSlice};
@@ -77,7 +77,7 @@ impl Replay<'_> {
         let mut found = Bytes::new();
         // If two files have this number, the checksum identifies the right one.
         for (first, len) in log.files.numbered(number).filter(|(_, len)| *len > position) {
-            let segment = Segment::new(first, number, self.now_ms);
+            let segment = Segment::new(first, number, self.wall_ms);
             let file = match self.retry_read(|| open_segment(self.shared, tp, &segment)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 file => file?,
@@ -100,7 +100,7 @@ impl Replay<'_> {
     /// Replays intact batches that went to file `number`.
     pub(super) fn append(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         number: u64,
@@ -110,8 +110,8 @@ impl Replay<'_> {
         let mut headers: Vec<BatchHeader> = Vec::with_capacity(1);
         let mut skip = 0;
         for batch in BatchIter::new(bytes) {
-            let Ok((header, batch)) = batch else { return Err(StorageFault::Damaged(inner.end)) };
-            if adopts && header.next_offset() <= inner.end {
+            let Ok((header, batch)) = batch else { return Err(StorageFault::Damaged(state.end)) };
+            if adopts && header.next_offset() <= state.end {
                 // The segment already holds this batch.
                 skip += batch.len();
             } else {
@@ -121,22 +121,22 @@ impl Replay<'_> {
         if headers.is_empty() && skip > 0 {
             return Ok(());
         }
-        if adopts && headers.first().is_some_and(|first| first.base_offset() > inner.end) {
+        if adopts && headers.first().is_some_and(|first| first.base_offset() > state.end) {
             // The batches in between were appended without the journal and are lost, which that mode permits.
             // The flushed end waited before them, so this batch was not acknowledged either.
             return Ok(());
         }
-        if headers.is_empty() || inner.check_continues(&headers).is_err() {
-            return Err(StorageFault::Damaged(inner.end));
+        if headers.is_empty() || state.check_continues(&headers).is_err() {
+            return Err(StorageFault::Damaged(state.end));
         }
-        self.continue_in(inner, tp, log, number, headers[0].base_offset())?;
+        self.continue_in(state, tp, log, number, headers[0].base_offset())?;
         for header in &headers {
-            inner.take_in(header, self.now_ms);
+            state.record_batch(header, self.wall_ms);
         }
         log.buffer.extend_from_slice(&bytes[skip..]);
         self.buffered += bytes.len() - skip;
         if log.buffer.len() >= BUFFER_BYTES {
-            self.write_buffer_of(inner, tp, log)?;
+            self.write_buffer_of(state, tp, log)?;
         }
         Ok(())
     }
@@ -144,41 +144,41 @@ impl Replay<'_> {
     /// Makes file `number` the active one: batches go to the same files as before, as stated in the journal.
     pub(super) fn continue_in(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
         number: u64,
         base: Offset,
     ) -> Result<(), StorageFault> {
-        if inner.active().is_some_and(|active| active.number == number) {
+        if state.active().is_some_and(|active| active.number == number) {
             return Ok(());
         }
-        if inner.next_number > number {
-            return Err(StorageFault::Damaged(inner.end));
+        if state.next_number > number {
+            return Err(StorageFault::Damaged(state.end));
         }
-        self.write_buffer_of(inner, tp, log)?;
-        inner.next_number = number;
+        self.write_buffer_of(state, tp, log)?;
+        state.next_number = number;
         // Later entries may need the file's bytes. The replay only overwrites them with the same bytes.
-        inner.begin_segment(self.shared, tp, base, self.now_ms, LeftOver::Keep)?;
+        state.begin_segment(self.shared, tp, base, self.wall_ms, ExistingBytes::Keep)?;
         Ok(())
     }
 
     pub(super) fn write_buffer(&mut self, tp: TopicPartition, log: &mut RecoveringLog) -> io::Result<()> {
         let owner = log.log.clone();
-        let mut inner = owner.lock();
-        self.write_buffer_of(&mut inner, tp, log)
+        let mut state = owner.lock();
+        self.write_buffer_of(&mut state, tp, log)
     }
 
     pub(super) fn write_buffer_of(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
     ) -> io::Result<()> {
         if log.buffer.is_empty() {
             return Ok(());
         }
-        let active = *inner.active().expect("the buffer belongs to the active segment");
+        let active = *state.active().expect("the buffer belongs to the active segment");
         let position = active.bytes - log.buffer.len() as u64;
         let mut bytes = std::mem::take(&mut log.buffer);
         self.buffered -= bytes.len();
@@ -202,13 +202,13 @@ impl Replay<'_> {
             write_at(&*file, &bytes[(next_page - position) as usize..], next_page)?;
             // The next checkpoint must not expect all bytes in the file.
             self.shared.files.forget(&(tp, active.number));
-            suspect_segment(inner, &active);
+            suspect_segment(state, &active);
         }
         Ok(())
     }
 
-    /// Opens a segment's file to write at `position`. The file may be missing or short. It then gets a hole, which is a
-    /// damaged range already.
+    /// Opens a segment's file to write at `position`. The file may be missing or short. The write then leaves a hole in
+    /// the file, whose bytes are already recorded as a damaged range.
     fn open_to_write(
         &self,
         tp: TopicPartition,
@@ -243,6 +243,6 @@ fn write_at(file: &dyn DiskFile, bytes: &[u8], position: u64) -> io::Result<()> 
 }
 
 /// Notes a whole segment as damaged. It is read at the end of the replay, which narrows the damaged range.
-pub(super) fn suspect_segment(inner: &mut Inner, segment: &Segment) {
-    inner.note_damaged_range(segment.number, segment.base..segment.end, 0..segment.bytes);
+pub(super) fn suspect_segment(state: &mut LogState, segment: &Segment) {
+    state.note_damaged_range(segment.number, segment.base..segment.end, 0..segment.bytes);
 }

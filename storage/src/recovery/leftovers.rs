@@ -12,8 +12,8 @@ use super::files::{BUFFER_BYTES, FileChange, suspect_segment};
 use super::replay::{RecoveringLog, Replay};
 use crate::checkpoint::orphaned_dir;
 use crate::disk::OpenMode;
-use crate::log::{Inner, open_segment};
-use crate::numbers;
+use crate::file_numbers;
+use crate::log::{LogState, open_segment};
 use crate::segment::{Segment, log_dir_name, segment_name};
 use crate::shared::Garbage;
 use std::io::{self, IoSlice};
@@ -27,22 +27,22 @@ impl Replay<'_> {
     /// Cuts off or keeps the bytes that the active segment's file holds beyond it.
     pub(super) fn trim_active(
         &self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &RecoveringLog,
     ) -> io::Result<()> {
-        let Some(active) = inner.active().copied() else { return Ok(()) };
+        let Some(active) = state.active().copied() else { return Ok(()) };
         let len = log.files.len_of(&active);
         if len <= active.bytes {
             return Ok(());
         }
         match self.retry_read(|| open_segment(self.shared, tp, &active))? {
-            Some(file) if inner.ends_whole => {
+            Some(file) if state.ends_whole => {
                 let truncated = self.change_file(&*file, &[active.bytes], || file.set_len(active.bytes))?;
                 if truncated == FileChange::Done {
                     return Ok(());
                 }
-                suspect_segment(inner, &active);
+                suspect_segment(state, &active);
             }
             Some(file) => {
                 let path = self.orphan_path(tp, active.end, active.number, "rest")?;
@@ -52,35 +52,35 @@ impl Replay<'_> {
                     self.add_to(&path, &buffer[..read.filled])?;
                 }
             }
-            None => suspect_segment(inner, &active),
+            None => suspect_segment(state, &active),
         }
-        inner.close_active(self.shared, tp);
+        state.close_active(self.shared, tp);
         Ok(())
     }
 
     /// Schedules the files that the log does not list for removal or for `orphaned/`, after the next checkpoint.
     pub(super) fn dispose_of_files(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
     ) -> io::Result<()> {
         let mut last_appended = 0;
-        for segment in &inner.segments {
+        for segment in &state.segments {
             log.files.segments.remove(&(segment.number, segment.base));
             log.files.keys.remove(&(segment.number, segment.base));
-            if !numbers::is_compacted(segment.number) {
+            if !file_numbers::is_compacted(segment.number) {
                 last_appended = segment.number;
             }
         }
         for ((number, base), len) in std::mem::take(&mut log.files.segments) {
-            let is_appended = !numbers::is_compacted(number);
+            let is_appended = !file_numbers::is_compacted(number);
             if is_appended {
-                self.dropped_later_file |= number >= inner.next_number;
-                inner.next_number = inner.next_number.max(numbers::after(number));
+                self.dropped_later_file |= number >= state.next_number;
+                state.next_number = state.next_number.max(file_numbers::after(number));
             }
-            if is_appended && !inner.ends_whole && number > last_appended && len > 0 {
-                self.orphans.entry(tp).or_default().push(Segment::new(base, number, self.now_ms));
+            if is_appended && !state.ends_whole && number > last_appended && len > 0 {
+                self.orphans.entry(tp).or_default().push(Segment::new(base, number, self.wall_ms));
             } else {
                 self.shared.discard(Garbage::Segment { tp, base, number });
             }
@@ -91,28 +91,28 @@ impl Replay<'_> {
     /// Repairs the log from the outputs of compaction and repair that no checkpoint lists, and disposes of them.
     pub(super) fn dispose_of_outputs(&mut self, log: &RecoveringLog, files: Vec<Segment>) -> io::Result<()> {
         let tp = log.log.topic_partition();
-        let mut inner = log.log.lock();
-        let may_lack_end = !inner.ends_whole || log.adopts || self.report.torn_tail;
+        let mut state = log.log.lock();
+        let may_lack_end = !state.ends_whole || log.adopts || self.report.torn_tail;
         let mut sources = Vec::new();
         for file in files {
-            let listed = inner.segment_of(file.base);
-            // A later output with holes may be a repair from this file that a failed read cut short. After an
+            let listed = state.segment_of(file.base);
+            // A later output with damaged ranges may be a repair from this file that a failed read cut short. After an
             // accepted loss, though, this file may have the batches of transactions that the loss has aborted.
             let is_outdated = listed.is_some_and(|it| {
-                numbers::is_compacted(it.number)
+                file_numbers::is_compacted(it.number)
                     && it.number >= file.number
-                    && (inner.damage.of(&it).is_empty() || it.base < inner.damage.lost_to)
+                    && (state.damage.of(&it).is_empty() || it.base < state.damage.lost_to)
             });
-            if is_outdated || file.number > inner.next_compacted + OUTPUTS_MAX {
+            if is_outdated || file.number > state.next_compacted + OUTPUTS_MAX {
                 self.remove(tp, &segment_name(file.base, file.number))?;
                 continue;
             }
-            inner.next_compacted = inner.next_compacted.max(numbers::after(file.number));
+            state.next_compacted = state.next_compacted.max(file_numbers::after(file.number));
             let passes_end =
-                listed.is_none_or(|it| it.end == inner.end && it.base == file.base && it.bytes < file.bytes);
+                listed.is_none_or(|it| it.end == state.end && it.base == file.base && it.bytes < file.bytes);
             sources.push((file, may_lack_end && passes_end));
         }
-        drop(inner);
+        drop(state);
         for (file, is_kept) in sources {
             if !is_kept {
                 log.log.dispose_of_unlisted(file);

@@ -14,8 +14,8 @@
 //! where the logs depend on more than the journal:
 //! * after a clean stop, because the next start would not read the journal;
 //! * where batches were adopted that are not in the journal, or only in a torn group;
-//! * where damage was found, because it must not be judged again after a repair;
-//! * where a later segment was dropped, because after a loss of the journal it would pass for a truncation;
+//! * where damage was found, because it must not be classified again after a repair;
+//! * where a later segment was dropped, because after a loss of the journal it would look like a truncation;
 //! * where the two checkpoint files differ, because the older one must stay usable;
 //! * where a file of the journal is partly unreadable, because it is not used again.
 //!
@@ -51,7 +51,7 @@
 //! * If a group is lost and the segment lacks its batches, as after a power loss, the log ends there. Its later records
 //!   are only in `orphaned/`. So may be those of lost groups if the process died before its first checkpoint.
 //! * A lost group may have raised a log start. Deleted records then return, unless a leader has the higher start.
-//! * In a log without the journal, a bad batch after the last checkpoint passes for a torn write.
+//! * In a log without the journal, a bad batch after the last checkpoint looks like a torn write.
 
 mod adoption;
 mod bad_appends;
@@ -62,17 +62,17 @@ mod replay;
 
 use crate::checkpoint::{self, Kind, Manifest};
 use crate::config::StoreConfig;
-use crate::disk::{Disk, DiskLock, OpenMode, PatientReads};
+use crate::disk::{Disk, DiskLock, OpenMode, RetryingReads};
 use crate::error::OpenError;
 use crate::high_watermarks;
 use crate::journal::reader::{self, JournalScan};
 use crate::journal::{self, JOURNAL, Journal, JournalEnd, JournalFiles, JournalPosition, StoredEnd};
 use crate::meta::{self, Meta, StoredMeta};
 use crate::segment::{LOGS, log_dir_name};
-use crate::shared::{Shared, SharedParts};
+use crate::shared::{InitialState, StoreState};
 use crate::small_files::report_damage;
 use crate::time::TIME_UNKNOWN;
-use crate::volumes::{self, Expected, Volumes};
+use crate::volumes::{self, ExpectedContents, Volumes};
 use replay::ReplayResult;
 use std::collections::BTreeSet;
 use std::io;
@@ -116,7 +116,7 @@ pub struct RecoveryReport {
 
 /// Result of opening a directory.
 pub(crate) struct OpenedStore {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<StoreState>,
     pub meta: Meta,
     pub clean_epoch: Option<BrokerEpoch>,
     pub lock: Box<dyn DiskLock>,
@@ -143,7 +143,7 @@ struct Identity {
 /// Checks that the volumes with the logs and the journal are there. Changes nothing.
 fn check_volumes(
     disk: &dyn Disk,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     root: &Path,
     directory: Uuid,
     manifest: &Manifest,
@@ -151,11 +151,13 @@ fn check_volumes(
     let with_files = manifest.logs.iter().filter(|log| !log.segments.is_empty());
     let log_dirs: BTreeSet<String> = with_files.map(|log| log_dir_name(log.tp)).collect();
     let needs_logs = !log_dirs.is_empty();
-    let expected = if manifest.marked || needs_logs { Expected::Files } else { Expected::Nothing };
+    let expected =
+        if manifest.marked || needs_logs { ExpectedContents::Files } else { ExpectedContents::Nothing };
     volumes::check(disk, reads, &root.join(LOGS), directory, expected, || holds_logs(disk, root, &log_dirs))?;
     // After a clean stop nothing in the journal is needed.
     let needs_journal = needs_logs && !manifest.clean;
-    let expected = if manifest.marked || needs_journal { Expected::Files } else { Expected::Nothing };
+    let expected =
+        if manifest.marked || needs_journal { ExpectedContents::Files } else { ExpectedContents::Nothing };
     volumes::check(disk, reads, &root.join(JOURNAL), directory, expected, || {
         volumes::holds_journal(disk, root, directory)
     })
@@ -210,7 +212,7 @@ fn unreadable(path: PathBuf, reason: &str) -> OpenError {
 /// Reads the meta file and the checkpoint, and checks that the directory is this node's. Changes nothing.
 fn identify(
     disk: &dyn Disk,
-    reads: &PatientReads,
+    reads: &RetryingReads,
     root: &Path,
     config: &StoreConfig,
 ) -> Result<Identity, OpenError> {
@@ -337,8 +339,8 @@ fn durable_seq(manifest: &Manifest, stored_end: &StoredEnd) -> Option<u64> {
 
 /// A time after all appends so far. A release that did not store this time promised to keep its segments for a time
 /// after the append, whatever their timestamps are.
-fn after_all_appends_ms(shared: &Shared, now_ms: i64) -> i64 {
-    let mut newest_ms = now_ms;
+fn after_all_appends_ms(shared: &StoreState, wall_ms: i64) -> i64 {
+    let mut newest_ms = wall_ms;
     for log in shared.all_logs() {
         newest_ms =
             log.lock().segments.iter().map(|segment| segment.newest_append_ms).fold(newest_ms, i64::max);
@@ -350,10 +352,10 @@ pub(crate) fn open(
     disk: Arc<dyn Disk>,
     root: &Path,
     config: StoreConfig,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Result<OpenedStore, OpenError> {
     let device = disk.clone();
-    let reads = &PatientReads::new(&*device);
+    let reads = &RetryingReads::new(&*device);
     let lock = lock_root(&*disk, root)?;
     disk.watch_filesystem(root).map_err(failed(root))?;
     let Identity { meta, manifest, damaged_checkpoints } = identify(&*disk, reads, root, &config)?;
@@ -373,7 +375,7 @@ pub(crate) fn open(
         _ => None,
     };
     let meta = Meta { clean_epoch: None, cluster: found.cluster.or(config.cluster_id), ..found };
-    meta.mend(&*disk, root).map_err(failed(&meta::path(root)))?;
+    meta.repair(&*disk, root).map_err(failed(&meta::path(root)))?;
     let volumes = prepare_volumes(&*disk, root, meta.directory, manifest.is_none()).map_err(failed(root))?;
     let manifest = manifest.unwrap_or_else(empty_manifest);
 
@@ -402,22 +404,22 @@ pub(crate) fn open(
         JournalFiles::new(root, config.journal_file_bytes, config.journal_files_max, generation, &usable);
     let position = JournalPosition { generation, first_group: groups.end, next_seq: manifest.next_seq };
     let new_journal = Journal::new(position, config.commit_mode);
-    let parts = SharedParts {
+    let parts = InitialState {
         directory_id: meta.directory,
         incarnation,
         journal: new_journal,
         journal_files,
         checkpoint_sequence: manifest.sequence,
         volumes,
-        time_known: now_ms != TIME_UNKNOWN,
+        time_known: wall_ms != TIME_UNKNOWN,
     };
-    let shared = Shared::new(disk, root, config, parts);
+    let shared = StoreState::new(disk, root, config, parts);
 
     let clean = manifest.clean;
     let timestamps_count_from_ms = manifest.timestamps_count_from_ms;
     let ReplayResult { mut report, unjournaled, damage_changed, dropped_later_file, orphans } =
-        replay::run(&shared, reads, manifest, &scan, groups, durable_seq, now_ms).map_err(failed(root))?;
-    let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| after_all_appends_ms(&shared, now_ms));
+        replay::run(&shared, reads, manifest, &scan, groups, durable_seq, wall_ms).map_err(failed(root))?;
+    let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| after_all_appends_ms(&shared, wall_ms));
     shared.timestamps_count_from_ms.store(count_from_ms, Ordering::Relaxed);
     high_watermarks::read(&shared, clean);
     report.created = created;

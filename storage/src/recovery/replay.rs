@@ -5,16 +5,16 @@ use super::bad_appends::BadAppends;
 use super::files::suspect_segment;
 use super::{DamagedLog, RecoveryReport};
 use crate::checkpoint::Manifest;
-use crate::disk::{PatientReads, is_device_error};
+use crate::disk::{RetryingReads, is_device_error};
+use crate::file_numbers;
 use crate::index;
 use crate::journal::reader::{JournalScan, ReadEntry};
-use crate::log::{Inner, LogRecord, PartitionLog, StorageFault};
-use crate::numbers;
+use crate::log::{LogRecord, LogState, PartitionLog, StorageFault};
 use crate::segment::{
     LOGS, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name,
     segment_name,
 };
-use crate::shared::Shared;
+use crate::shared::StoreState;
 use crate::volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -92,18 +92,18 @@ impl RecoveringLog {
         if self.adopts {
             return false;
         }
-        let inner = self.log.lock();
-        self.files.segments.iter().any(|(&(number, base), &len)| match inner.active() {
+        let state = self.log.lock();
+        self.files.segments.iter().any(|(&(number, base), &len)| match state.active() {
             Some(active) if (active.number, active.base) == (number, base) => len > active.bytes,
-            _ => len > 0 && !numbers::is_compacted(number) && number >= inner.next_number,
+            _ => len > 0 && !file_numbers::is_compacted(number) && number >= state.next_number,
         })
     }
 }
 
 pub(super) struct Replay<'a> {
-    pub(super) shared: &'a Arc<Shared>,
-    pub(super) reads: &'a PatientReads<'a>,
-    pub(super) now_ms: i64,
+    pub(super) shared: &'a Arc<StoreState>,
+    pub(super) reads: &'a RetryingReads<'a>,
+    pub(super) wall_ms: i64,
     pub(super) logs: BTreeMap<TopicPartition, RecoveringLog>,
     /// Directories that belong to no restored log so far.
     pub(super) dirs: BTreeMap<TopicPartition, LogFiles>,
@@ -155,13 +155,13 @@ pub struct ReplayResult {
 /// Restores the logs of `shared`. The entries up to `durable_seq` are known to have been durable. `None`: the
 /// file that says so is damaged.
 pub fn run(
-    shared: &Arc<Shared>,
-    reads: &PatientReads,
+    shared: &Arc<StoreState>,
+    reads: &RetryingReads,
     manifest: Manifest,
     scan: &JournalScan,
     groups: Range<u64>,
     durable_seq: Option<u64>,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> io::Result<ReplayResult> {
     let unjournaled = manifest.logs.iter().any(|log| !log.journaled);
     let end = groups.end;
@@ -170,7 +170,7 @@ pub fn run(
     let mut replay = Replay {
         shared,
         reads,
-        now_ms,
+        wall_ms,
         logs: BTreeMap::new(),
         dirs: BTreeMap::new(),
         checkpointed_seq: manifest.next_seq,
@@ -204,7 +204,7 @@ pub fn run(
 
 /// Repeats an operation for a while if a read fails. Bytes that the device still does not return count as damaged.
 pub(super) fn retry_unreadable<T>(
-    reads: &PatientReads,
+    reads: &RetryingReads,
     mut operation: impl FnMut() -> Result<T, StorageFault>,
 ) -> Result<T, StorageFault> {
     let mut at = Offset::ZERO;
@@ -249,7 +249,7 @@ impl Replay<'_> {
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
             self.dispose_of_outputs(&log, unlisted.remove(&tp).unwrap_or_default())?;
-            if let Some(from) = log.log.damaged() {
+            if let Some(from) = log.log.lost_end_mark() {
                 self.report.damaged.push(DamagedLog { tp, from });
             }
             log.log.publish_transactions(&log.log.lock());
@@ -267,7 +267,7 @@ impl Replay<'_> {
     fn remove_obsolete_files(&self) -> io::Result<BTreeMap<TopicPartition, Vec<Segment>>> {
         let mut unlisted: BTreeMap<TopicPartition, Vec<Segment>> = BTreeMap::new();
         for (tp, file) in &self.obsolete {
-            if numbers::is_compacted(file.number) && self.logs.contains_key(tp) {
+            if file_numbers::is_compacted(file.number) && self.logs.contains_key(tp) {
                 unlisted.entry(*tp).or_default().push(*file);
             } else {
                 self.remove(*tp, &segment_name(file.base, file.number))?;
@@ -387,7 +387,7 @@ impl Replay<'_> {
             if is_needed(number, base) {
                 files.segments.insert((number, base), bytes);
             } else {
-                self.obsolete.push((tp, Segment { bytes, ..Segment::new(base, number, self.now_ms) }));
+                self.obsolete.push((tp, Segment { bytes, ..Segment::new(base, number, self.wall_ms) }));
             }
         }
     }
@@ -465,7 +465,8 @@ impl Replay<'_> {
         let listed: BTreeMap<u64, Offset> =
             segments.iter().map(|segment| (segment.number, segment.base)).collect();
         self.drop_obsolete(tp, &mut files, |number, base| {
-            listed.get(&number) == Some(&base) || !numbers::is_compacted(number) && number >= unlisted_from
+            listed.get(&number) == Some(&base)
+                || !file_numbers::is_compacted(number) && number >= unlisted_from
         });
         let active = segments.last().filter(|last| !last.closed);
         for (number, base) in std::mem::take(&mut files.indexes) {
@@ -501,28 +502,28 @@ impl Replay<'_> {
         }
         self.adopt(tp, log, u64::MAX, None)?;
         let owner = log.log.clone();
-        let inner = &mut *owner.lock();
+        let state = &mut *owner.lock();
         let is_incomplete = log.broken || log.has_gap || log.bad_appends.is_some();
-        self.append_intact_prefix(inner, tp, log)?;
-        if let Some(last) = inner.segments.back()
+        self.append_intact_prefix(state, tp, log)?;
+        if let Some(last) = state.segments.back()
             && last.bytes == 0
         {
             // No batch of this file was adopted.
             self.shared.files.forget(&(tp, last.number));
-            inner.segments.pop_back();
+            state.segments.pop_back();
         }
         if is_incomplete {
-            mark_lost_end(inner);
-            tracing::error!(log = %tp, from = %inner.end, "records may be missing from the log: it must be repaired");
+            mark_lost_end(state);
+            tracing::error!(log = %tp, from = %state.end, "records may be missing from the log: it must be repaired");
         }
-        self.trim_active(inner, tp, log)?;
-        if inner.start < log.later_start && log.later_start <= inner.end {
-            inner.advance_start(self.shared, tp, log.later_start);
+        self.trim_active(state, tp, log)?;
+        if state.start < log.later_start && log.later_start <= state.end {
+            state.advance_start(self.shared, tp, log.later_start);
         }
-        self.dispose_of_files(inner, tp, log)?;
-        inner.flushed = inner.end;
-        inner.damaged = inner.damaged.map(|from| from.max(inner.start).min(inner.end));
-        let has_mark_changed = inner.settle_damage(self.shared, tp);
+        self.dispose_of_files(state, tp, log)?;
+        state.flushed = state.end;
+        state.lost_end_mark = state.lost_end_mark.map(|from| from.max(state.start).min(state.end));
+        let has_mark_changed = state.settle_damage(self.shared, tp);
         self.damage_changed |= has_mark_changed;
         Ok(())
     }
@@ -530,7 +531,7 @@ impl Replay<'_> {
     /// Appends the intact batches that precede the damage in the log's first bad append, if it has one.
     fn append_intact_prefix(
         &mut self,
-        inner: &mut Inner,
+        state: &mut LogState,
         tp: TopicPartition,
         log: &mut RecoveringLog,
     ) -> io::Result<()> {
@@ -538,8 +539,8 @@ impl Replay<'_> {
         if bad.intact_prefix.is_empty() {
             return Ok(());
         }
-        let appended = self.append(inner, tp, log, bad.number, &bad.intact_prefix);
-        log.note_outcome(inner, appended)?;
-        self.write_buffer_of(inner, tp, log)
+        let appended = self.append(state, tp, log, bad.number, &bad.intact_prefix);
+        log.note_outcome(state, appended)?;
+        self.write_buffer_of(state, tp, log)
     }
 }

@@ -4,7 +4,7 @@
 //! continues until no transaction that began before the end of the range is still open.
 
 use crate::error::ReadError;
-use crate::index::Cached;
+use crate::index::CachedIndex;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use strandline_record::{AbortedTransaction, Offset};
@@ -51,20 +51,20 @@ impl AbortedIndex {
     }
 }
 
-/// A hole around which the state of transactions was built.
+/// A damaged range around which the state of transactions was built.
 #[derive(Clone, Debug)]
-pub struct SkippedHole {
+pub struct SkippedRange {
     pub offsets: Range<Offset>,
-    /// First offset of the oldest transaction whose marker may be in the hole.
+    /// First offset of the oldest transaction whose marker may be in the damaged range.
     pub open_from: Option<Offset>,
 }
 
-impl SkippedHole {
-    /// Checks that the outcome of no record in `range` may be in one of the holes.
-    pub fn check(holes: &[SkippedHole], range: &Range<Offset>) -> Result<(), ReadError> {
-        holes.iter().try_for_each(|hole| match hole.open_from {
-            Some(from) if from < range.end && range.start < hole.offsets.start => {
-                Err(ReadError::DamagedRange { from, to: hole.offsets.end })
+impl SkippedRange {
+    /// Checks that the outcome of no record in `range` may be in one of the damaged ranges.
+    pub fn check(skipped: &[SkippedRange], range: &Range<Offset>) -> Result<(), ReadError> {
+        skipped.iter().try_for_each(|damaged| match damaged.open_from {
+            Some(from) if from < range.end && range.start < damaged.offsets.start => {
+                Err(ReadError::DamagedRange { from, to: damaged.offsets.end })
             }
             _ => Ok(()),
         })
@@ -79,7 +79,7 @@ pub struct SegmentTransactions {
     pub end: Offset,
     /// Every transaction that began below this offset ends in this segment or an earlier one.
     pub(super) ended_to: Offset,
-    pub skipped: Vec<SkippedHole>,
+    pub skipped: Vec<SkippedRange>,
 }
 
 impl SegmentTransactions {
@@ -89,7 +89,7 @@ impl SegmentTransactions {
     }
 }
 
-impl Cached for SegmentTransactions {
+impl CachedIndex for SegmentTransactions {
     const CACHE_BYTES: usize = 16 << 20;
 
     /// An empty list counts too, which bounds the number of lists in the cache.

@@ -3,32 +3,33 @@
 //! the segments' indexes (see [`crate::index`]) and truncated with the log.
 //!
 //! A producer's first transactional batch opens a transaction, and its next marker ends it. A transaction is *decided*
-//! once that marker is below the high watermark; until then another leader may not have it. The *stable end* is the
-//! first offset of the oldest transaction that is not decided, or else the high watermark.
+//! once that marker is below the high watermark; until then another leader may not have it. The *last stable offset* is
+//! the first offset of the oldest transaction that is not decided, or else the high watermark.
 //!
 //! ```text
-//!   a1  b1  a2  commit(a)  c1  abort(b)  c2 │ commit(c)        stable end: c1
+//!   a1  b1  a2  commit(a)  c1  abort(b)  c2 │ commit(c)        last stable offset: c1
 //!                                     high watermark
 //! ```
 //!
 //! A segment is closed at 65 536 aborted transactions, so that its list stays at about 2 MiB. A lost index is rebuilt
 //! from the index before it, with the checksums of all batches verified, because one wrong bit could hide a marker.
-//! That of a compacted segment is rebuilt from the log's first transaction: an earlier index may show a transaction as
-//! open whose marker was removed.
+//! The index of a compacted segment is rebuilt from the log's first transaction: an earlier index may show a
+//! transaction as open whose marker was removed.
 //!
 //! A producer is forgotten only after its marker is replicated, because the marker's number keeps late batches out.
-//! Retention and compaction stop at the stable end, and on the leader at the oldest unconfirmed marker, which the next
-//! leader must find. DeleteRecords stops only at the high watermark, since an operator asked for it; the stable end
-//! then rises to the log start. A log without a transactional batch reports its stable end without a lock. If a log's
-//! transactions cannot be read, readers of committed records get nothing from it, and retention waits.
+//! Retention and compaction stop at the last stable offset, and on the leader at the oldest unconfirmed marker, which
+//! the next leader must find. DeleteRecords stops only at the high watermark, since an operator asked for it; the last
+//! stable offset then rises to the log start. A log without a transactional batch reports its last stable offset
+//! without a lock. If a log's transactions cannot be read, readers of committed records get nothing from it, and
+//! retention waits.
 
 mod aborted;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use aborted::{AbortedIndex, SegmentTransactions, SkippedHole};
+pub(crate) use aborted::{AbortedIndex, SegmentTransactions, SkippedRange};
 
-use crate::damage::Hole;
+use crate::damage::DamagedRange;
 use crate::error::AppendError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -37,12 +38,12 @@ use strandline_record::{
 };
 
 /// Ended transactions that are tracked one by one until they are decided. Beyond that the oldest two count as one,
-/// which only delays the stable end.
+/// which only delays the last stable offset.
 const UNDECIDED_MAX: usize = 4096;
 
 /// The transactions of one producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct ProducerProgress {
     /// First offset of the open transaction.
     pub open: Option<Offset>,
     /// Number and offset of the last marker.
@@ -53,7 +54,7 @@ pub struct Progress {
 
 /// A transaction whose marker is not known to be below the high watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Undecided {
+struct UndecidedTransaction {
     first_offset: Offset,
     marker_offset: Offset,
 }
@@ -62,11 +63,11 @@ struct Undecided {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transactions {
     /// A subset of the producers in [`crate::producers::Producers`].
-    producers: BTreeMap<ProducerId, Progress>,
+    producers: BTreeMap<ProducerId, ProducerProgress>,
     /// The open transactions by their first offsets.
     open: BTreeMap<Offset, ProducerId>,
     /// Both offsets increase. A transaction is left out if another began earlier and ended later.
-    undecided: VecDeque<Undecided>,
+    undecided: VecDeque<UndecidedTransaction>,
     /// The transactions aborted in the newest segment.
     aborted: AbortedIndex,
     /// An offset that the high watermark has reached.
@@ -80,7 +81,7 @@ impl Transactions {
         self.producers.is_empty() && self.undecided.is_empty() && self.aborted.is_empty()
     }
 
-    pub fn of(&self, producer: ProducerId) -> Progress {
+    pub fn of(&self, producer: ProducerId) -> ProducerProgress {
         self.producers.get(&producer).copied().unwrap_or_default()
     }
 
@@ -137,7 +138,7 @@ impl Transactions {
         while self.undecided.back().is_some_and(|last| last.first_offset >= first_offset) {
             self.undecided.pop_back();
         }
-        self.undecided.push_back(Undecided { first_offset, marker_offset });
+        self.undecided.push_back(UndecidedTransaction { first_offset, marker_offset });
         if self.undecided.len() > UNDECIDED_MAX
             && let Some(oldest) = self.undecided.pop_front()
         {
@@ -145,12 +146,14 @@ impl Transactions {
         }
     }
 
-    /// Adds a hole that follows the batches so far to `skipped`.
-    pub(crate) fn skip(&self, hole: &Hole, skipped: &mut Vec<SkippedHole>) {
-        let open_from = self.oldest_open().filter(|_| hole.may_hold_marker);
-        match skipped.last_mut().filter(|last| last.offsets.end == hole.from.offset) {
-            Some(last) => (last.offsets.end, last.open_from) = (hole.to.offset, last.open_from.or(open_from)),
-            None => skipped.push(SkippedHole { offsets: hole.offsets(), open_from }),
+    /// Adds a damaged range that follows the batches so far to `skipped`.
+    pub(crate) fn skip(&self, range: &DamagedRange, skipped: &mut Vec<SkippedRange>) {
+        let open_from = self.oldest_open().filter(|_| range.may_hold_marker);
+        match skipped.last_mut().filter(|last| last.offsets.end == range.from.offset) {
+            Some(last) => {
+                (last.offsets.end, last.open_from) = (range.to.offset, last.open_from.or(open_from))
+            }
+            None => skipped.push(SkippedRange { offsets: range.offsets(), open_from }),
         }
     }
 
@@ -162,8 +165,8 @@ impl Transactions {
         }
     }
 
-    /// Returns the stable end for a high watermark.
-    pub fn stable_end(&self, high_watermark: Offset) -> Offset {
+    /// Returns the last stable offset for a high watermark.
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let decided = self.undecided.partition_point(|ended| ended.marker_offset < high_watermark);
         let ended = self.undecided.get(decided).map(|ended| ended.first_offset);
         ended.into_iter().chain(self.oldest_open()).fold(high_watermark, Offset::min)
@@ -210,7 +213,7 @@ impl Transactions {
     }
 
     /// Returns what readers need of the newest segment, which ends at `end`.
-    pub fn of_segment(&self, end: Offset, skipped: Vec<SkippedHole>) -> SegmentTransactions {
+    pub fn of_segment(&self, end: Offset, skipped: Vec<SkippedRange>) -> SegmentTransactions {
         SegmentTransactions {
             aborted: self.aborted.clone(),
             end,

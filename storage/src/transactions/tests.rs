@@ -41,7 +41,7 @@ impl State {
 }
 
 #[test]
-fn too_many_undecided_transactions_only_delay_the_stable_end() {
+fn too_many_undecided_transactions_only_delay_the_last_stable_offset() {
     let mut state = State::default();
     for _ in 0..2 * UNDECIDED_MAX {
         state.write(1);
@@ -51,7 +51,7 @@ fn too_many_undecided_transactions_only_delay_the_stable_end() {
     assert_eq!(transactions.undecided.len(), UNDECIDED_MAX);
     let mut before = Offset::ZERO;
     for high_watermark in 0..=state.end.get() {
-        let stable = transactions.stable_end(Offset(high_watermark));
+        let stable = transactions.last_stable_offset(Offset(high_watermark));
         let exact = Offset(high_watermark & !1);
         assert!(before <= stable && stable <= exact, "at {high_watermark}");
         assert!(stable == exact || high_watermark < 2 * UNDECIDED_MAX as i64 + 2, "at {high_watermark}");

@@ -85,11 +85,11 @@ impl Node {
         Ok(Node { disk: disk.clone(), host, store, report })
     }
 
-    /// Opens a store at the time `now_ms`, which becomes the append time of replayed batches.
-    pub fn open_at(disk: &SimDisk, now_ms: i64) -> Node {
+    /// Opens a store at the time `wall_ms`, which becomes the append time of replayed batches.
+    pub fn open_at(disk: &SimDisk, wall_ms: i64) -> Node {
         let host = ManualHost::new();
         let through = Arc::new(disk.clone());
-        let opened = Store::open(through, Path::new(ROOT), store_config(), &host, now_ms);
+        let opened = Store::open(through, Path::new(ROOT), store_config(), &host, wall_ms);
         let (store, report) = opened.expect("the store opens");
         Node { disk: disk.clone(), host, store, report }
     }
@@ -163,7 +163,7 @@ pub fn stamped(batch: &Bytes, base: i64, epoch: i32) -> Bytes {
 
 /// One batch as it was read from a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedBatch {
     pub base: i64,
     pub end: i64,
     pub epoch: i32,
@@ -175,7 +175,7 @@ pub struct Seen {
 pub struct LogState {
     pub start: i64,
     pub end: i64,
-    pub batches: Vec<Seen>,
+    pub batches: Vec<ObservedBatch>,
 }
 
 pub fn see(log: &Arc<PartitionLog>) -> LogState {
@@ -193,7 +193,7 @@ pub fn see(log: &Arc<PartitionLog>) -> LogState {
                 decode_batch(bytes, DecodeLimits { max_decompressed_bytes: 1 << 24 }).expect("intact");
             let first = decoded.iter().next().expect("a record").expect("a whole record");
             let key = first.key.expect("a key");
-            batches.push(Seen {
+            batches.push(ObservedBatch {
                 base: header.base_offset().get(),
                 end: header.next_offset().get(),
                 epoch: header.leader_epoch().get(),
@@ -221,9 +221,9 @@ pub fn check_consistent(log: &Arc<PartitionLog>) -> LogState {
     for epoch in 0..20 {
         let expected =
             state.batches.iter().rfind(|batch| batch.epoch <= epoch).map(|batch| (batch.epoch, batch.end));
-        let answered = log.end_of_epoch(LeaderEpoch(epoch)).map(|(epoch, end)| (epoch.get(), end.get()));
+        let actual = log.end_of_epoch(LeaderEpoch(epoch)).map(|(epoch, end)| (epoch.get(), end.get()));
         if !state.batches.is_empty() && expected.is_some() {
-            assert_eq!(answered, expected, "end of epoch {epoch}");
+            assert_eq!(actual, expected, "end of epoch {epoch}");
         }
     }
     assert!(log.log_start() <= log.log_end() && log.flushed_end() <= log.log_end());
@@ -272,8 +272,8 @@ impl History {
         let lineage = |at: usize| self.resets.iter().filter(|reset| **reset <= at).count();
         let explains = |at: usize, state: &LogState| {
             let from = state.start.max(found.start);
-            let kept: Vec<&Seen> = state.batches.iter().filter(|batch| batch.end > from).collect();
-            let (older, newer): (Vec<&Seen>, Vec<&Seen>) =
+            let kept: Vec<&ObservedBatch> = state.batches.iter().filter(|batch| batch.end > from).collect();
+            let (older, newer): (Vec<&ObservedBatch>, Vec<&ObservedBatch>) =
                 found.batches.iter().partition(|batch| batch.end <= from);
             let older_known = older.iter().all(|batch| {
                 let mut same = (0..at).filter(|earlier| lineage(*earlier) == lineage(at));
@@ -299,7 +299,7 @@ impl History {
 }
 
 /// A store with a history of each of its logs; every operation is applied to both. `Err`: the disk crashed.
-pub struct Modelled {
+pub struct ModelledStore {
     pub node: Node,
     pub logs: BTreeMap<i32, History>,
     pub next_id: u64,
@@ -311,15 +311,15 @@ pub struct Modelled {
 #[derive(Debug)]
 pub struct DiskCrashed;
 
-impl Modelled {
-    pub fn open(disk: &SimDisk) -> Result<Modelled, DiskCrashed> {
+impl ModelledStore {
+    pub fn open(disk: &SimDisk) -> Result<ModelledStore, DiskCrashed> {
         let node = Node::try_open(disk).map_err(|_| DiskCrashed)?;
-        Ok(Modelled { node, logs: BTreeMap::new(), next_id: 1, epoch: 1, mixed: false })
+        Ok(ModelledStore { node, logs: BTreeMap::new(), next_id: 1, epoch: 1, mixed: false })
     }
 
     /// Returns a store after these appends: log, records, size, and a number that selects what follows.
-    pub fn after(seed: u64, appends: Vec<(i32, i32, usize, u8)>) -> Modelled {
-        let mut it = Modelled::open(&SimDisk::new(seed)).unwrap();
+    pub fn after(seed: u64, appends: Vec<(i32, i32, usize, u8)>) -> ModelledStore {
+        let mut it = ModelledStore::open(&SimDisk::new(seed)).unwrap();
         for (log, count, size, then) in appends {
             it.append(log, count, size).unwrap();
             match then {
@@ -382,7 +382,7 @@ impl Modelled {
         }
         let base = state.end;
         let end = state.end + i64::from(count);
-        state.batches.push(Seen { base, end, epoch: self.epoch, id });
+        state.batches.push(ObservedBatch { base, end, epoch: self.epoch, id });
         state.end = end;
         self.history(n).push(Some(state));
         Ok(())

@@ -51,7 +51,7 @@ pub fn batch(puts: &[Put], codec: Compression, producer: Option<(i64, i32)>, tim
 
 /// A record as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedRecord {
     pub offset: i64,
     pub key: u8,
     pub value: Value,
@@ -59,7 +59,7 @@ pub struct Seen {
 }
 
 /// Reads all records, and checks that batches are contiguous and epochs do not decrease.
-pub fn read_all(log: &Arc<PartitionLog>) -> Vec<Seen> {
+pub fn read_all(log: &Arc<PartitionLog>) -> Vec<ObservedRecord> {
     let start = log.log_start();
     let end = log.log_end();
     let mut from = start;
@@ -88,7 +88,7 @@ pub fn read_all(log: &Arc<PartitionLog>) -> Vec<Seen> {
                 });
                 let key = record.key.expect("a key")[0];
                 let offset = record.offset.get();
-                seen.push(Seen { offset, key, value, timestamp: record.timestamp_ms });
+                seen.push(ObservedRecord { offset, key, value, timestamp: record.timestamp_ms });
             }
         }
         from = read.next_offset;
@@ -97,12 +97,12 @@ pub fn read_all(log: &Arc<PartitionLog>) -> Vec<Seen> {
     seen
 }
 
-pub fn keyed() -> Keyed {
-    Keyed::open(&SimDisk::new(1)).expect("a fresh disk opens")
+pub fn keyed() -> KeyedLog {
+    KeyedLog::open(&SimDisk::new(1)).expect("a fresh disk opens")
 }
 
 /// Appends batches of one record: all of these keys in turn, repeated `rounds` times.
-pub fn rounds(it: &mut Keyed, keys: std::ops::Range<u8>, rounds: usize) {
+pub fn rounds(it: &mut KeyedLog, keys: std::ops::Range<u8>, rounds: usize) {
     for _ in 0..rounds {
         for key in keys.clone() {
             it.append(&[(key, false)], Compression::None, None).unwrap();
@@ -112,7 +112,7 @@ pub fn rounds(it: &mut Keyed, keys: std::ops::Range<u8>, rounds: usize) {
 }
 
 /// Closes the active segment: the second batch is too large to fit into it.
-pub fn roll(it: &mut Keyed) {
+pub fn roll(it: &mut KeyedLog) {
     let keys: Vec<(u8, bool)> = (200..212).map(|key| (key, false)).collect();
     it.append(&keys, Compression::None, None).unwrap();
     it.append(&keys, Compression::None, None).unwrap();
@@ -138,9 +138,9 @@ pub fn files(disk: &SimDisk, extension: &str) -> Vec<String> {
 }
 
 /// The log, and everything that was ever written to it, in order.
-pub struct Keyed {
+pub struct KeyedLog {
     pub node: Node,
-    pub written: Vec<Seen>,
+    pub written: Vec<ObservedRecord>,
     pub epoch: i32,
     pub now: i64,
     /// Next sequence of each producer, with its last batch and that batch's offset.
@@ -151,12 +151,12 @@ pub struct Keyed {
     pub config: LogConfig,
 }
 
-impl Keyed {
-    pub fn open(disk: &SimDisk) -> Option<Keyed> {
+impl KeyedLog {
+    pub fn open(disk: &SimDisk) -> Option<KeyedLog> {
         let node = Node::try_open(disk).ok()?;
         node.store.open_log(tp(0), &config()).ok()?;
         let producers = BTreeMap::new();
-        Some(Keyed {
+        Some(KeyedLog {
             node,
             written: vec![],
             epoch: 1,
@@ -194,7 +194,12 @@ impl Keyed {
                 for (n, put) in puts.iter().enumerate() {
                     let n = n as i64;
                     let Put { key, value } = *put;
-                    self.written.push(Seen { offset: base + n, key, value, timestamp: timestamp + n });
+                    self.written.push(ObservedRecord {
+                        offset: base + n,
+                        key,
+                        value,
+                        timestamp: timestamp + n,
+                    });
                 }
                 Some(())
             }
@@ -227,17 +232,18 @@ impl Keyed {
         let log = self.log();
         let start = log.log_start().get();
         let end = log.log_end().get();
-        let written: BTreeMap<i64, Seen> = self.written.iter().map(|seen| (seen.offset, *seen)).collect();
+        let written: BTreeMap<i64, ObservedRecord> =
+            self.written.iter().map(|seen| (seen.offset, *seen)).collect();
         let seen = read_all(&log);
         for record in &seen {
             assert_eq!(written.get(&record.offset), Some(record), "a record is as it was written");
         }
         assert!(seen.windows(2).all(|pair| pair[0].offset < pair[1].offset), "offsets increase");
-        let mut last: BTreeMap<u8, Seen> = BTreeMap::new();
+        let mut last: BTreeMap<u8, ObservedRecord> = BTreeMap::new();
         for record in self.written.iter().filter(|record| (start..end).contains(&record.offset)) {
             last.insert(record.key, *record);
         }
-        let there: BTreeMap<i64, Seen> = seen.iter().map(|seen| (seen.offset, *seen)).collect();
+        let there: BTreeMap<i64, ObservedRecord> = seen.iter().map(|seen| (seen.offset, *seen)).collect();
         for (key, record) in &last {
             if record.value.is_some() {
                 assert_eq!(there.get(&record.offset), Some(record), "the last value of key {key} is there");
@@ -269,10 +275,10 @@ impl Keyed {
     }
 
     /// Opens the disk in a new process, which continues with a new epoch and other producers.
-    pub fn reopen(self, disk: &SimDisk) -> Keyed {
+    pub fn reopen(self, disk: &SimDisk) -> KeyedLog {
         let node = Node::open(disk);
         let log = node.store.open_log(tp(0), &self.config).expect("the log opens");
-        let mut it = Keyed { node, epoch: self.epoch + 1, generation: self.generation + 1, ..self };
+        let mut it = KeyedLog { node, epoch: self.epoch + 1, generation: self.generation + 1, ..self };
         it.written.retain(|record| record.offset < log.log_end().get());
         it.check();
         it.check_producers();

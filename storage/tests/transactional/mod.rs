@@ -32,7 +32,7 @@ pub fn batch(puts: &[Put], producer: Option<(i64, i16, i32)>, transactional: boo
 }
 
 /// Reads up to `upto` as a Kafka client does: it skips a producer's transactional batches from the first offset of a
-/// listed transaction to the next abort marker, and keeps nothing from one answer to the next.
+/// listed transaction to the next abort marker, and keeps nothing from one response to the next.
 pub fn read_committed(log: &Arc<PartitionLog>, upto: i64, max_bytes: usize) -> Records {
     let start = log.log_start();
     let upto = Offset(upto);
@@ -79,7 +79,7 @@ pub enum Content {
 
 /// One batch that was appended.
 #[derive(Clone, Debug)]
-pub struct Appended {
+pub struct AppendedBatch {
     pub base: i64,
     pub end: i64,
     /// Id and epoch; only transactions have a producer here.
@@ -87,7 +87,7 @@ pub struct Appended {
     pub content: Content,
 }
 
-impl Appended {
+impl AppendedBatch {
     fn marker(&self) -> Option<&Marker> {
         match &self.content {
             Content::Marker(marker) => Some(marker),
@@ -100,20 +100,20 @@ impl Appended {
     }
 }
 
-pub struct Transactional {
+pub struct TransactionalLog {
     pub node: Node,
     pub config: LogConfig,
-    pub appended: Vec<Appended>,
+    pub appended: Vec<AppendedBatch>,
     pub high_watermark: i64,
     pub epoch: i32,
     pub now: i64,
     next_value: u32,
 }
 
-impl Transactional {
+impl TransactionalLog {
     pub fn open(seed: u64, config: LogConfig) -> Self {
         let node = Node::open(&SimDisk::new(seed));
-        let it = Transactional {
+        let it = TransactionalLog {
             node,
             config,
             appended: vec![],
@@ -131,7 +131,7 @@ impl Transactional {
         self.node.store.open_log(tp(0), &self.config).expect("the log opens")
     }
 
-    fn of(&self, id: i64) -> impl DoubleEndedIterator<Item = &Appended> {
+    fn of(&self, id: i64) -> impl DoubleEndedIterator<Item = &AppendedBatch> {
         self.appended.iter().filter(move |batch| batch.is_of(id))
     }
 
@@ -154,7 +154,7 @@ impl Transactional {
         let outcome = self.log().check_and_append(&bytes, LeaderEpoch(self.epoch), self.now).unwrap();
         let base = outcome.base_offset.get();
         let end = outcome.last_offset.get() + 1;
-        self.appended.push(Appended { base, end, producer, content: Content::Records { puts, bytes } });
+        self.appended.push(AppendedBatch { base, end, producer, content: Content::Records { puts, bytes } });
         base
     }
 
@@ -165,14 +165,14 @@ impl Transactional {
     /// Appends the next marker of a producer, and returns its offset.
     pub fn end(&mut self, id: i64, outcome: TransactionOutcome, raises_epoch: bool) -> i64 {
         let epoch = self.producer_epoch(id) + i16::from(raises_epoch);
-        let last = self.of(id).rev().find_map(Appended::marker);
+        let last = self.of(id).rev().find_map(AppendedBatch::marker);
         let number = last.map_or(TransactionNumber(u32::MAX - 1), |last| last.number.next());
         let marker = Marker { producer: ProducerId(id), epoch: ProducerEpoch(epoch), outcome, number };
         let base =
             self.log().append_marker(&marker, LeaderEpoch(self.epoch), self.now).unwrap().base_offset.get();
         let producer = Some((id, epoch));
         let content = Content::Marker(marker);
-        self.appended.push(Appended { base, end: base + 1, producer, content });
+        self.appended.push(AppendedBatch { base, end: base + 1, producer, content });
         base
     }
 
@@ -207,7 +207,7 @@ impl Transactional {
                 disk.remove_file(path).unwrap();
             }
         }
-        let mut it = Transactional { node: Node::open(&disk), ..self };
+        let mut it = TransactionalLog { node: Node::open(&disk), ..self };
         assert!(it.node.report.damaged.is_empty(), "{:?}", it.node.report);
         it.follow_log_end();
         it.log().set_retention_bound(Offset(it.high_watermark));
@@ -215,13 +215,13 @@ impl Transactional {
     }
 
     /// The marker that ends the transaction of a batch, and its offset.
-    fn marker_after(&self, batch: &Appended) -> Option<(&Marker, i64)> {
+    fn marker_after(&self, batch: &AppendedBatch) -> Option<(&Marker, i64)> {
         let later = self.of(batch.producer?.0).filter(|later| later.base >= batch.base);
         later.into_iter().find_map(|later| Some((later.marker()?, later.base)))
     }
 
-    /// The stable end, if the batches that end at or below `from` did not exist.
-    pub fn stable_end(&self, high_watermark: i64, from: i64) -> i64 {
+    /// The last stable offset, if the batches that end at or below `from` did not exist.
+    pub fn last_stable_offset(&self, high_watermark: i64, from: i64) -> i64 {
         let undecided = self.appended.iter().find(|batch| {
             let is_decided = || self.marker_after(batch).is_some_and(|(_, offset)| offset < high_watermark);
             batch.end > from && batch.producer.is_some() && batch.marker().is_none() && !is_decided()
@@ -250,12 +250,12 @@ impl Transactional {
         let end = log.log_end().get();
         for high_watermark in self.high_watermark..=end {
             // A transaction whose first batches were deleted may count from there or from its next batch.
-            let allowed =
-                self.stable_end(high_watermark, 0).max(start)..=self.stable_end(high_watermark, start);
-            let stable = log.try_stable_end(Offset(high_watermark)).unwrap().get();
+            let allowed = self.last_stable_offset(high_watermark, 0).max(start)
+                ..=self.last_stable_offset(high_watermark, start);
+            let stable = log.try_last_stable_offset(Offset(high_watermark)).unwrap().get();
             assert!(allowed.contains(&stable), "stable end {stable} at {high_watermark}, not {allowed:?}");
         }
-        let stable = log.stable_end(Offset(self.high_watermark)).get();
+        let stable = log.last_stable_offset(Offset(self.high_watermark)).get();
         let read = read_committed(log, stable, 1 << 20);
         let expected = self.committed(start, stable);
         assert_eq!(read, read_committed(log, stable, 1), "the size of reads changes nothing");

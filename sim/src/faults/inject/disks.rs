@@ -41,7 +41,7 @@ impl Injector {
         world.node(id).machine().device.set_bad_sectors(BadSectors::Lasting);
         world.damage(id, |disk| {
             for (path, offset) in places {
-                disk.spoil(path, *offset, None).expect("the file has this byte");
+                disk.make_unreadable(path, *offset, None).expect("the file has this byte");
             }
         });
         let places: Vec<String> =

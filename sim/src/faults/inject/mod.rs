@@ -2,21 +2,21 @@
 
 mod damage;
 mod disks;
-mod ending;
 mod membership;
 mod operations;
 mod operator;
 mod targeted;
 mod targets;
+mod undo;
 
 pub use self::disks::MissingVolume;
-use self::ending::Undo;
 use self::membership::PendingReassignment;
-use self::operations::Ordered;
+use self::operations::PendingOperation;
 use self::operator::Operator;
 pub(crate) use self::targeted::micros;
 pub(crate) use self::targets::holder;
 use self::targets::{all_replicated, client, name, names, others, pick, split, victims};
+use self::undo::Undo;
 use super::fault_log::{FaultEvent, FaultLog};
 use super::links::{FaultId, Latency, Links};
 use super::plan::{PlannedFault, Target};
@@ -46,11 +46,11 @@ pub struct Injector {
     killed: BTreeSet<(u64, FaultId)>,
     /// The one node whose data faults may destroy.
     victim: u64,
-    damage: Option<damage::Damage>,
+    damage: Option<damage::DamageState>,
     operator: Operator,
     rolling: Option<RollingRestart>,
     moves: Vec<PendingReassignment>,
-    ordered: Vec<Ordered>,
+    pending_operations: Vec<PendingOperation>,
     commands: AdminCommands,
     /// Paused hosts, each with its fault. Two faults may pause the same host.
     paused: Vec<(FaultId, String)>,
@@ -58,7 +58,7 @@ pub struct Injector {
 }
 
 /// Effect of a planned fault, with a description of its target.
-enum Injected {
+enum InjectionResult {
     Now(String),
     /// Armed; it counts when it triggers.
     Armed(String),
@@ -95,7 +95,7 @@ impl Injector {
             operator: Operator::default(),
             rolling: None,
             moves: Vec::new(),
-            ordered: Vec::new(),
+            pending_operations: Vec::new(),
             commands,
             paused: Vec::new(),
             rng: seed.fork("injector").rng(),
@@ -153,11 +153,11 @@ impl Injector {
         let until = world.now_us().saturating_add(planned.lasts_us);
         let fault = self.begin();
         match self.carry_out(world, planned, fault, &mut rng, until)? {
-            Injected::Now(details) => {
+            InjectionResult::Now(details) => {
                 self.fault_log.record(world, fault, planned.kind, &details);
                 Some(details)
             }
-            Injected::Armed(details) => {
+            InjectionResult::Armed(details) => {
                 world.trace().note("fault", format_args!("armed: {}: {details}", planned.kind));
                 Some(details)
             }
@@ -200,7 +200,7 @@ impl Injector {
     /// Whether no node is being replaced, restarted in turn, kept away or waiting for the operator's
     /// commands.
     pub fn operator_is_idle(&self) -> bool {
-        self.operator.is_done() && self.rolling.is_none() && self.ordered.is_empty()
+        self.operator.is_done() && self.rolling.is_none() && self.pending_operations.is_empty()
     }
 
     /// Partitions that have no leader because they lost more copies than their topic tolerates, and that wait
@@ -221,7 +221,7 @@ impl Injector {
         fault: FaultId,
         rng: &mut StdRng,
         until: u64,
-    ) -> Option<Injected> {
+    ) -> Option<InjectionResult> {
         let details = match planned.kind {
             FaultKind::Crash => {
                 let ids = victims(world, planned.target, rng)?;
@@ -239,7 +239,7 @@ impl Injector {
                     let operations = rng.random_range(0..if place.is_empty() { 40 } else { 8 });
                     world.power_loss_in(ids[0], place, operations, unsynced(rng));
                     self.restarts.insert(ids[0], until);
-                    return Some(Injected::Armed(name(ids[0])));
+                    return Some(InjectionResult::Armed(name(ids[0])));
                 }
                 for id in &ids {
                     world.power_loss(*id, unsynced(rng));
@@ -251,7 +251,7 @@ impl Injector {
                 let id = pick(world, planned.target, rng)?;
                 world.crash_in(id, rng.random_range(0..40));
                 self.restarts.insert(id, until);
-                return Some(Injected::Armed(name(id)));
+                return Some(InjectionResult::Armed(name(id)));
             }
             FaultKind::Pause => {
                 let one = name(pick(world, planned.target, rng)?);
@@ -316,11 +316,11 @@ impl Injector {
             }
             FaultKind::ReadError => {
                 let id = pick(world, planned.target, rng)?;
-                // Few enough that a node which starts meanwhile has the patience for them.
+                // Few enough that the retries of a starting node outlast them.
                 let pages = rng.random_range(1..=3);
                 let reads = rng.random_range(1..=4);
                 let disk = &world.node(id).machine().disk;
-                let pages = disk.spoil_randomly("/data/logs/", pages, Some(reads)).len();
+                let pages = disk.make_pages_unreadable("/data/logs/", pages, Some(reads)).len();
                 if pages == 0 {
                     return None;
                 }
@@ -335,7 +335,7 @@ impl Injector {
                 let error = SimFault::eio(operation).after(rng.random_range(0..5));
                 self.fault_log.arm(fault, planned.kind, name(id), error.hits());
                 world.node(id).machine().disk.inject(error);
-                return Some(Injected::Armed(name(id)));
+                return Some(InjectionResult::Armed(name(id)));
             }
             FaultKind::DiskFull => {
                 let id = pick(world, planned.target, rng)?;
@@ -361,10 +361,10 @@ impl Injector {
                 format!("{} by {ppm} ppm", name(id))
             }
             FaultKind::Membership => {
-                return self.change_membership(world, planned, fault, rng, until).map(Injected::Armed);
+                return self.change_membership(world, planned, fault, rng, until).map(InjectionResult::Armed);
             }
             FaultKind::Operation => {
-                return self.order_operation(world, planned, fault, rng, until).map(Injected::Armed);
+                return self.order_operation(world, planned, fault, rng, until).map(InjectionResult::Armed);
             }
             FaultKind::RollingRestart => {
                 let mut left = world.node_ids();
@@ -374,7 +374,7 @@ impl Injector {
                 left.shuffle(rng);
                 let now = world.now_us();
                 self.rolling = Some(RollingRestart { fault, since_us: now, left, next_us: now });
-                return Some(Injected::Armed("every node".to_owned()));
+                return Some(InjectionResult::Armed("every node".to_owned()));
             }
             FaultKind::ClientCrash => {
                 let client = client(world, rng)?;
@@ -390,7 +390,7 @@ impl Injector {
             // One of `FaultKind::OF_CONDITIONS`.
             _ => return None,
         };
-        Some(Injected::Now(details))
+        Some(InjectionResult::Now(details))
     }
 
     /// Registers a node killed by this fault, to be started again at `until`.

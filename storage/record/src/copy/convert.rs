@@ -1,4 +1,5 @@
-//! Turns the bytes of a fetch answer into committed batches, by the rules of a consumer with `read_committed` (KIP-98).
+//! Turns the bytes of a fetch response into committed batches, by the rules of a consumer with `read_committed`
+//! (KIP-98).
 
 use super::committed::{CommittedBatches, Writer, records_of};
 use super::legacy::{self, Rewriter};
@@ -165,9 +166,9 @@ impl Converter {
         if is_aborted || header.is_control() || header.count() == 0 || header.next_offset() <= from {
             return self.out.pass(header.next_offset()).map(|()| true);
         }
-        let facts = check_stored_records(bytes, COPIED_RECORDS_BYTES_MAX).map_err(batch_error)?;
+        let summary = check_stored_records(bytes, COPIED_RECORDS_BYTES_MAX).map_err(batch_error)?;
         if header.base_offset() >= from {
-            return self.out.push(&header, bytes, facts.max_timestamp).map(|()| true);
+            return self.out.push(&header, bytes, summary.max_timestamp).map(|()| true);
         }
         let mut builder = BatchBuilder::rewrite_from(&header, from);
         records_of(bytes.clone())

@@ -1,8 +1,8 @@
 //! Records that are copied from another cluster, or compared with it.
 //!
 //! ```text
-//!   a fetch answer ── FetchedBatches::committed ──► CommittedBatches ──► appended to a log
-//!   a log's batches ─ committed_in_log ───────────► CommittedBatches ──► compare_records with the other side's
+//!   a fetch response ── FetchedBatches::committed ──► CommittedBatches ──► appended to a log
+//!   a log's batches ─── committed_in_log ───────────► CommittedBatches ──► compare_records with the other side's
 //! ```
 //!
 //! A copy keeps offsets, timestamps, keys, values, headers and the codec. It has no producers and no transactions:

@@ -77,7 +77,7 @@ fn wrapper(magic: u8, codec: Compression, attributes: u8, offsets: &[i64]) -> By
 
 fn convert(parts: &[Bytes], from: i64, aborted: &[(i64, i64)], skips: &[i64]) -> Conversion {
     let bytes = Bytes::from(parts.concat());
-    fuzzing::fetch_answer(&[&[from as u8 & 15][..], &bytes].concat());
+    fuzzing::fetch_response(&[&[from as u8 & 15][..], &bytes].concat());
     let aborted: Vec<_> = aborted.iter().map(|&(id, first)| (ProducerId(id), Offset(first))).collect();
     let skips: Vec<Offset> = skips.iter().copied().map(Offset).collect();
     FetchedBatches { bytes: &bytes, from: Offset(from), upto: None, aborted: &aborted, skips: &skips }
@@ -144,7 +144,7 @@ fn a_copy_begins_at_the_wanted_offset_and_ends_with_the_last_whole_batch() {
 }
 
 #[test]
-fn batches_beyond_the_stable_end_are_left() {
+fn batches_beyond_the_last_stable_offset_are_left() {
     let bytes = Bytes::from([plain(&[0]), plain(&[1, 2])].concat());
     let response =
         FetchedBatches { bytes: &bytes, from: Offset(0), upto: Some(Offset(2)), aborted: &[], skips: &[] };
@@ -197,10 +197,10 @@ fn a_batch_that_replicas_could_not_fetch_stops_the_copy() {
 #[test]
 fn messages_from_other_encoders_are_read() {
     let expected: [(&[u8], &[i64]); 4] = [
-        (include_bytes!("../../../fuzz/corpus/fetch_answer/format-0-lz4"), &[2, 5]),
-        (include_bytes!("../../../fuzz/corpus/fetch_answer/format-0-snappy"), &[2, 3, 5]),
-        (include_bytes!("../../../fuzz/corpus/fetch_answer/format-1-gzip"), &[2, 3, 5]),
-        (include_bytes!("../../../fuzz/corpus/fetch_answer/format-1"), &[0, 1, 4]),
+        (include_bytes!("../../../fuzz/corpus/fetch_response/format-0-lz4"), &[2, 5]),
+        (include_bytes!("../../../fuzz/corpus/fetch_response/format-0-snappy"), &[2, 3, 5]),
+        (include_bytes!("../../../fuzz/corpus/fetch_response/format-1-gzip"), &[2, 3, 5]),
+        (include_bytes!("../../../fuzz/corpus/fetch_response/format-1"), &[0, 1, 4]),
     ];
     for (seed, wanted) in expected {
         let copy = convert(&[Bytes::from_static(&seed[1..])], 0, &[], &[]).batches;
@@ -324,6 +324,6 @@ proptest! {
             let at = place.index(bytes.len());
             bytes[at] = value;
         }
-        fuzzing::fetch_answer(&bytes);
+        fuzzing::fetch_response(&bytes);
     }
 }

@@ -4,10 +4,10 @@ use super::SimDisk;
 use super::faults::SimOp;
 use super::image::FileState;
 use super::names::{Inode, ROOT};
-use super::state::{Content, State, UNLIMITED, Verdict, components, crashed};
+use super::state::{Content, OperationOutcome, State, UNLIMITED, components, crashed};
 use crate::disk::failure::failed;
 use crate::disk::{
-    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, Pinned, assert_blocks,
+    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, PinnedBytes, assert_blocks,
 };
 use parking_lot::MutexGuard;
 use rand::rngs::StdRng;
@@ -209,12 +209,12 @@ impl Disk for SimDisk {
             }
         });
         match verdict {
-            Verdict::Fail(error) => {
+            OperationOutcome::Fail(error) => {
                 files.for_each(|file| file.fail_sync(fault_rng));
                 Err(error)
             }
-            Verdict::Crash { done: false } => Err(crashed(SimOp::SyncFilesystem, path)),
-            Verdict::Go | Verdict::Crash { done: true } => {
+            OperationOutcome::Crash { done: false } => Err(crashed(SimOp::SyncFilesystem, path)),
+            OperationOutcome::Go | OperationOutcome::Crash { done: true } => {
                 files.for_each(FileState::sync);
                 names.sync_dirs(|dir| included(&dir));
                 if state.crashed {
@@ -335,7 +335,7 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.state(SimOp::Read)?;
-        if let Verdict::Fail(error) = state.begin(SimOp::Read, &self.path)? {
+        if let OperationOutcome::Fail(error) = state.begin(SimOp::Read, &self.path)? {
             return Err(error);
         }
         let Some(readable) = state.file(self.inode).readable(offset, buf.len()) else {
@@ -347,13 +347,13 @@ impl DiskFile for SimFile {
         Ok(read)
     }
 
-    fn pin(&self, len: usize, offset: u64) -> io::Result<Pinned> {
+    fn pin(&self, len: usize, offset: u64) -> io::Result<PinnedBytes> {
         // Less than a real pipe holds, so that smaller reads have several pieces too.
         let mut bytes = vec![0; len.min(64 << 10)];
         // The reads of the check take the time and meet the faults, so that both count once.
         let read = self.state(SimOp::Read)?.file(self.inode).current().read(&mut bytes, offset);
         bytes.truncate(read);
-        Ok(Pinned::in_memory(bytes.into()))
+        Ok(PinnedBytes::in_memory(bytes.into()))
     }
 
     fn write_all_at(&self, bufs: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -373,19 +373,19 @@ impl DiskFile for SimFile {
             return Err(self.unreadable("write"));
         }
         match verdict {
-            Verdict::Go => {
-                let fits = (state.reach(self.inode).saturating_sub(offset) as usize).min(total);
+            OperationOutcome::Go => {
+                let fits = (state.len_max(self.inode).saturating_sub(offset) as usize).min(total);
                 state.counters.bytes_written += fits as u64;
                 state.waited_for_bytes(fits);
                 state.write(self.inode, bufs, offset, fits);
                 if fits < total { Err(self.full()) } else { Ok(()) }
             }
-            Verdict::Fail(error) => {
+            OperationOutcome::Fail(error) => {
                 let part = state.fault_rng.random_range(0..total);
                 state.write(self.inode, bufs, offset, part);
                 Err(error)
             }
-            Verdict::Crash { done } => {
+            OperationOutcome::Crash { done } => {
                 let part = if done { total } else { state.fault_rng.random_range(0..total) };
                 state.write(self.inode, bufs, offset, part);
                 Err(crashed(SimOp::Write, &self.path))
@@ -395,7 +395,7 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.state_for_writing(SimOp::SetLen)?.mutate(SimOp::SetLen, &self.path, |state| {
-            if len > state.file(self.inode).current().len() && len > state.reach(self.inode) {
+            if len > state.file(self.inode).current().len() && len > state.len_max(self.inode) {
                 return Err(self.full());
             }
             let file = state.file(self.inode);
@@ -414,7 +414,7 @@ impl DiskFile for SimFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.state_for_writing(SimOp::Allocate)?.mutate(SimOp::Allocate, &self.path, |state| {
-            if len > state.reach(self.inode) {
+            if len > state.len_max(self.inode) {
                 return Err(self.full());
             }
             let file = state.file(self.inode);
@@ -427,16 +427,16 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state(SimOp::Sync)?;
         match state.begin(SimOp::Sync, &self.path)? {
-            Verdict::Go => {
+            OperationOutcome::Go => {
                 state.file(self.inode).sync();
                 Ok(())
             }
-            Verdict::Fail(error) => {
+            OperationOutcome::Fail(error) => {
                 let mut rng = StdRng::seed_from_u64(state.fault_rng.random());
                 state.file(self.inode).fail_sync(&mut rng);
                 Err(error)
             }
-            Verdict::Crash { done } => {
+            OperationOutcome::Crash { done } => {
                 if done {
                     state.file(self.inode).sync();
                 }
@@ -462,9 +462,9 @@ impl DiskFile for SimFile {
     /// Does nothing, since unsynced pages may survive a power loss in any case.
     fn start_write_back(&self, _offset: u64, _len: u64) -> io::Result<()> {
         match self.state(SimOp::WriteBack)?.begin(SimOp::WriteBack, &self.path)? {
-            Verdict::Go => Ok(()),
-            Verdict::Fail(error) => Err(error),
-            Verdict::Crash { .. } => Err(crashed(SimOp::WriteBack, &self.path)),
+            OperationOutcome::Go => Ok(()),
+            OperationOutcome::Fail(error) => Err(error),
+            OperationOutcome::Crash { .. } => Err(crashed(SimOp::WriteBack, &self.path)),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Changes of stored data that no call has asked for, and reads that the disk's user does not notice. Neither counts as
-//! an operation, takes time or meets an injected fault.
+//! Damages and inspects stored data directly, bypassing the disk's interface. These calls do not count as operations,
+//! take no time and trigger no injected fault.
 
 use super::SimDisk;
 use super::image::FileState;

@@ -2,7 +2,7 @@
 //!
 //! Unsynced writes are tracked by page. A truncation seals the pages written before it. Whether the
 //! truncation survives decides about everything after it, because a file system journals truncations in
-//! order. Between two truncations (an era), pages survive independently of each other: whole, in part (by
+//! order. Between two truncations (a write period), pages survive independently of each other: whole, in part (by
 //! sector) or not at all; the same applies to the length.
 
 use rand::RngExt;
@@ -145,7 +145,7 @@ impl UnsyncedData {
 
 /// Pages written between two truncations (or between the last sync and the first truncation).
 #[derive(Clone, Debug)]
-struct Era {
+struct WritePeriod {
     pages: BTreeMap<u64, Option<Page>>,
     len: u64,
     truncated_to: u64,
@@ -158,8 +158,8 @@ pub(super) struct FileState {
     current: Image,
     /// Content that is certain to survive a power loss.
     durable: Image,
-    /// Eras that ended with an unsynced truncation, oldest first.
-    sealed: Vec<Era>,
+    /// Periods that ended with an unsynced truncation, oldest first.
+    sealed: Vec<WritePeriod>,
     /// Pages of `current` written since the last truncation or sync.
     dirty: BTreeSet<u64>,
     /// Earlier versions of dirty pages, from before the first truncation, that may have reached the disk: the
@@ -170,7 +170,7 @@ pub(super) struct FileState {
     /// Operation number and end position of the newest write.
     pub last_write: (u64, u64),
     /// Unreadable pages, like bad sectors, each with the number of reads that fail before it is readable again.
-    spoilt: BTreeMap<u64, u32>,
+    unreadable_pages: BTreeMap<u64, u32>,
     /// Pages that were dropped unwritten.
     dropped: BTreeSet<u64>,
 }
@@ -207,7 +207,7 @@ impl FileState {
         if len < self.current.len {
             let pages = std::mem::take(&mut self.dirty).into_iter();
             let pages = pages.map(|page| (page, self.current.page(page))).collect();
-            self.sealed.push(Era { pages, len: self.current.len, truncated_to: len });
+            self.sealed.push(WritePeriod { pages, len: self.current.len, truncated_to: len });
             if self.sealed.len() > SEALED_MAX {
                 let oldest = self.sealed.remove(0);
                 self.write_back(oldest);
@@ -216,17 +216,17 @@ impl FileState {
         self.current.set_len(len);
     }
 
-    fn write_back(&mut self, era: Era) {
+    fn write_back(&mut self, period: WritePeriod) {
         self.written_back.clear();
-        for (page, bytes) in era.pages {
+        for (page, bytes) in period.pages {
             self.durable.put(page, bytes);
         }
-        self.durable.set_len(era.truncated_to);
+        self.durable.set_len(period.truncated_to);
     }
 
     pub fn sync(&mut self) {
-        for era in std::mem::take(&mut self.sealed) {
-            self.write_back(era);
+        for period in std::mem::take(&mut self.sealed) {
+            self.write_back(period);
         }
         // Only dirty pages are written: a page that an earlier failed sync marked clean stays lost.
         for page in std::mem::take(&mut self.dirty) {
@@ -240,9 +240,9 @@ impl FileState {
     /// still see them, but the next sync has nothing to write and reports success.
     pub fn fail_sync(&mut self, rng: &mut StdRng) {
         self.apply_written_back(rng);
-        for era in std::mem::take(&mut self.sealed) {
-            apply_pages(&mut self.durable, era.pages, era.len, UnsyncedData::Random, rng);
-            self.durable.set_len(era.truncated_to);
+        for period in std::mem::take(&mut self.sealed) {
+            apply_pages(&mut self.durable, period.pages, period.len, UnsyncedData::Random, rng);
+            self.durable.set_len(period.truncated_to);
         }
         let dirty = self.take_dirty();
         apply_pages(&mut self.durable, dirty, self.current.len, UnsyncedData::Random, rng);
@@ -267,26 +267,26 @@ impl FileState {
         }
         self.written_back.clear();
         let mut eras = std::mem::take(&mut self.sealed);
-        // The last era does not end with a truncation.
-        eras.push(Era { pages: self.take_dirty(), len: self.current.len, truncated_to: u64::MAX });
+        // The last period does not end with a truncation.
+        eras.push(WritePeriod { pages: self.take_dirty(), len: self.current.len, truncated_to: u64::MAX });
         let last_surviving = match unsynced {
             UnsyncedData::Lost => 0,
             UnsyncedData::Kept => eras.len() - 1,
             UnsyncedData::Random => rng.random_range(0..eras.len()),
         };
         let mut in_place = u64::MAX;
-        for (i, era) in eras.into_iter().enumerate() {
+        for (i, period) in eras.into_iter().enumerate() {
             if i <= last_surviving {
-                apply_pages(&mut self.durable, era.pages, era.len, unsynced, rng);
+                apply_pages(&mut self.durable, period.pages, period.len, unsynced, rng);
                 if i < last_surviving {
-                    self.durable.set_len(era.truncated_to);
+                    self.durable.set_len(period.truncated_to);
                 } else {
-                    in_place = era.truncated_to;
+                    in_place = period.truncated_to;
                 }
                 continue;
             }
             // The truncation is lost, but pages of the part that it kept may have been rewritten in place.
-            for (page, bytes) in era.pages {
+            for (page, bytes) in period.pages {
                 if page.saturating_mul(PAGE) < in_place
                     && unsynced == UnsyncedData::Random
                     && rng.random_ratio(1, 8)
@@ -294,7 +294,7 @@ impl FileState {
                     self.durable.put(page, bytes);
                 }
             }
-            in_place = in_place.min(era.truncated_to);
+            in_place = in_place.min(period.truncated_to);
             self.durable.set_len(self.durable.len);
         }
         self.reserved = 0;
@@ -323,7 +323,7 @@ impl FileState {
         let mut bytes = vec![0; self.current.len as usize];
         self.current.read(&mut bytes, 0);
         for (page, content) in (0..).zip(bytes.chunks_mut(PAGE as usize)) {
-            if self.spoilt.get(&page) == Some(&u32::MAX) {
+            if self.unreadable_pages.get(&page) == Some(&u32::MAX) {
                 content.fill(0);
             }
         }
@@ -346,18 +346,18 @@ impl FileState {
     }
 
     pub fn heal(&mut self) {
-        self.spoilt.clear();
+        self.unreadable_pages.clear();
     }
 
     /// Makes the page that holds `offset` unreadable for this many reads.
-    pub fn spoil(&mut self, offset: u64, reads: u32) {
-        self.spoilt.insert(offset / PAGE, reads);
+    pub fn make_unreadable(&mut self, offset: u64, reads: u32) {
+        self.unreadable_pages.insert(offset / PAGE, reads);
     }
 
     /// Returns the number of readable bytes from `offset` on, at most `len`. `None`: the first one is unreadable.
     pub fn readable(&mut self, offset: u64, len: usize) -> Option<usize> {
         let end = (offset + len as u64).min(self.current.len).max(offset);
-        match self.spoilt.range(offset / PAGE..end.div_ceil(PAGE)).next() {
+        match self.unreadable_pages.range(offset / PAGE..end.div_ceil(PAGE)).next() {
             Some((page, _)) if page * PAGE > offset => Some((page * PAGE - offset) as usize),
             Some((page, _)) if offset < end => {
                 let page = *page;
@@ -369,10 +369,10 @@ impl FileState {
     }
 
     fn fail_read(&mut self, page: u64) {
-        if let Some(left) = self.spoilt.get_mut(&page).filter(|left| **left < u32::MAX) {
+        if let Some(left) = self.unreadable_pages.get_mut(&page).filter(|left| **left < u32::MAX) {
             *left -= 1;
             if *left == 0 {
-                self.spoilt.remove(&page);
+                self.unreadable_pages.remove(&page);
             }
         }
     }
@@ -383,25 +383,28 @@ impl FileState {
         let end = offset + len;
         let in_part = |page: u64| page * PAGE < offset || (page + 1) * PAGE > end && end < self.current.len;
         let touched: Vec<u64> =
-            self.spoilt.range(offset / PAGE..end.div_ceil(PAGE)).map(|(page, _)| *page).collect();
+            self.unreadable_pages.range(offset / PAGE..end.div_ceil(PAGE)).map(|(page, _)| *page).collect();
         if touched.iter().any(|page| in_part(*page)) {
             return false;
         }
-        self.spoilt.retain(|page, _| !touched.contains(page));
+        self.unreadable_pages.retain(|page, _| !touched.contains(page));
         true
     }
 
     /// Whether the file can get this length. The page in which it is cut must be read.
     pub fn can_set_len(&mut self, len: u64) -> bool {
-        if len < self.current.len && !len.is_multiple_of(PAGE) && self.spoilt.contains_key(&(len / PAGE)) {
+        if len < self.current.len
+            && !len.is_multiple_of(PAGE)
+            && self.unreadable_pages.contains_key(&(len / PAGE))
+        {
             return false;
         }
-        self.spoilt.split_off(&len.div_ceil(PAGE));
+        self.unreadable_pages.split_off(&len.div_ceil(PAGE));
         true
     }
 }
 
-/// Writes some pages of an era to the durable state, and applies some of its growth.
+/// Writes some pages of a period to the durable state, and applies some of its growth.
 fn apply_pages(
     durable: &mut Image,
     pages: BTreeMap<u64, Option<Page>>,

@@ -131,13 +131,14 @@ impl SimDisk {
     pub fn set_crash_at_op(&self, number: u64) {
         let mut state = self.state.lock();
         let after = number.checked_sub(state.op_count);
-        state.crash_point = after.map(|after| CrashPoint { place: String::new(), after });
+        state.crash_point = after.map(|after| CrashPoint { path_part: String::new(), after });
     }
 
     /// Like [`SimDisk::set_crash_at_op`], but counts `operations` more mutating operations on paths that
-    /// contain `place` before the one that crashes.
-    pub fn set_crash_in(&self, place: &str, operations: u64) {
-        self.state.lock().crash_point = Some(CrashPoint { place: place.to_owned(), after: operations });
+    /// contain `path_part` before the one that crashes.
+    pub fn set_crash_in(&self, path_part: &str, operations: u64) {
+        self.state.lock().crash_point =
+            Some(CrashPoint { path_part: path_part.to_owned(), after: operations });
     }
 
     /// Removes the crash point.
@@ -203,7 +204,7 @@ impl SimDisk {
     /// Makes the page that holds this byte of a file unreadable, like a bad sector: this many reads of it fail with
     /// EIO, or all of them with `None`. A write of the whole page ends that; one of a part of it fails, because the rest
     /// must be read. `InvalidInput` beyond the end.
-    pub fn spoil(&self, path: &Path, offset: u64, reads: Option<u32>) -> io::Result<()> {
+    pub fn make_unreadable(&self, path: &Path, offset: u64, reads: Option<u32>) -> io::Result<()> {
         let mut state = self.state.lock();
         let inode = state.look_up(path)?;
         if state.is_dir(inode) {
@@ -213,14 +214,14 @@ impl SimDisk {
         if offset >= file.current().len() {
             return Err(ErrorKind::InvalidInput.into());
         }
-        file.spoil(offset, reads.unwrap_or(u32::MAX).max(1));
+        file.make_unreadable(offset, reads.unwrap_or(u32::MAX).max(1));
         state.counters.spoilt += 1;
         Ok(())
     }
 
-    /// Makes pages at random places unreadable, as [`SimDisk::spoil`] does, in the files whose path contains this. Returns
-    /// path and offset of each.
-    pub fn spoil_randomly(
+    /// Makes pages at random places unreadable, as [`SimDisk::make_unreadable`] does, in the files whose path contains
+    /// this. Returns path and offset of each.
+    pub fn make_pages_unreadable(
         &self,
         path_contains: &str,
         pages: usize,
@@ -228,7 +229,7 @@ impl SimDisk {
     ) -> Vec<(PathBuf, u64)> {
         let places = self.places(path_contains, pages);
         for (path, offset) in &places {
-            self.spoil(path, *offset, reads).expect("a listed file has this byte");
+            self.make_unreadable(path, *offset, reads).expect("a listed file has this byte");
         }
         places
     }
@@ -257,13 +258,13 @@ impl SimDisk {
         let total: u64 = files.iter().map(|(_, len)| len).sum();
         let mut drawn = Vec::new();
         for _ in 0..if total == 0 { 0 } else { count } {
-            let mut place = self.state.lock().fault_rng.random_range(0..total);
+            let mut path_part = self.state.lock().fault_rng.random_range(0..total);
             for (path, len) in &files {
-                if place < *len {
-                    drawn.push((path.clone(), place));
+                if path_part < *len {
+                    drawn.push((path.clone(), path_part));
                     break;
                 }
-                place -= len;
+                path_part -= len;
             }
         }
         drawn

@@ -36,17 +36,17 @@ pub(super) struct Node {
 }
 
 /// The operation at which the process crashes: the one after `after` others, counting only those whose path
-/// contains `place`.
+/// contains `path_part`.
 #[derive(Debug)]
 pub(super) struct CrashPoint {
-    pub(super) place: String,
+    pub(super) path_part: String,
     pub(super) after: u64,
 }
 
 impl CrashPoint {
     /// Counts an operation and returns whether it is the one that crashes.
     fn is_reached(&mut self, path: &Path) -> bool {
-        if !path.to_string_lossy().contains(&self.place) {
+        if !path.to_string_lossy().contains(&self.path_part) {
             return false;
         }
         let reached = self.after == 0;
@@ -85,7 +85,7 @@ pub(super) struct State {
     pub(super) loss_rng: StdRng,
 }
 
-pub(super) enum Verdict {
+pub(super) enum OperationOutcome {
     Go,
     Fail(io::Error),
     /// The crash point was reached. No caller learns whether the operation took effect.
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Starts an operation: counts it and decides its outcome. Every operation calls this first.
-    pub(super) fn begin(&mut self, operation: SimOp, path: &Path) -> io::Result<Verdict> {
+    pub(super) fn begin(&mut self, operation: SimOp, path: &Path) -> io::Result<OperationOutcome> {
         if self.crashed {
             return Err(crashed(operation, path));
         }
@@ -140,7 +140,7 @@ impl State {
             self.op_count += 1;
             if self.crash_point.as_mut().is_some_and(|point| point.is_reached(path)) {
                 self.crashed = true;
-                return Ok(Verdict::Crash { done: self.fault_rng.random_bool(0.5) });
+                return Ok(OperationOutcome::Crash { done: self.fault_rng.random_bool(0.5) });
             }
         }
         self.counters.count(operation);
@@ -155,14 +155,14 @@ impl State {
                 !passes
             }
         });
-        let Some(hit) = hit else { return Ok(Verdict::Go) };
+        let Some(hit) = hit else { return Ok(OperationOutcome::Go) };
         self.faults_hit += 1;
         self.faults[hit].hits.add();
         let error = io::Error::from_raw_os_error(self.faults[hit].errno);
         if !self.faults[hit].always {
             self.faults.remove(hit);
         }
-        Ok(Verdict::Fail(failed("carry out (simulated fault) an operation on", path, error)))
+        Ok(OperationOutcome::Fail(failed("carry out (simulated fault) an operation on", path, error)))
     }
 
     /// Runs an operation that either takes effect completely or not at all.
@@ -173,9 +173,9 @@ impl State {
         effect: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
         match self.begin(operation, path)? {
-            Verdict::Go => effect(self),
-            Verdict::Fail(error) => Err(error),
-            Verdict::Crash { done } => {
+            OperationOutcome::Go => effect(self),
+            OperationOutcome::Fail(error) => Err(error),
+            OperationOutcome::Crash { done } => {
                 if done {
                     let _ = effect(self);
                 }
@@ -213,9 +213,9 @@ impl State {
     /// Number of the file system that holds `path`: 0, or 1 and more for the mount points.
     pub(super) fn filesystem(&self, path: &Path) -> u64 {
         let path = Path::new("/").join(path);
-        let inner = |(_, mount): &(usize, &PathBuf)| mount.components().count();
+        let state = |(_, mount): &(usize, &PathBuf)| mount.components().count();
         let mounts = self.mounts.iter().enumerate().filter(|(_, mount)| path.starts_with(mount));
-        mounts.max_by_key(inner).map_or(0, |(at, _)| at as u64 + 1)
+        mounts.max_by_key(state).map_or(0, |(at, _)| at as u64 + 1)
     }
 
     /// Returns the files and directories in the file system that holds `path`; `None`: there is only one.
@@ -288,7 +288,7 @@ impl State {
     }
 
     /// Largest size that a file can reach with the remaining space.
-    pub(super) fn reach(&self, inode: Inode) -> u64 {
+    pub(super) fn len_max(&self, inode: Inode) -> u64 {
         self.nodes[&inode].charged + self.free() / PAGE * PAGE
     }
 

@@ -1,13 +1,13 @@
 //! A partition's log as the bucket alone shows it, for a restore and for the recovery of metadata.
 
-use crate::{Entry, Listed, ObjectName, PartitionDir};
+use crate::{Entry, ListedObject, ObjectName, PartitionDir};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_record::{LeaderEpoch, Offset, RunName};
 
-/// An object, and how much of it belongs to the log.
+/// An object, and the part of it that belongs to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Piece {
+pub struct ObjectSpan {
     /// The run of the object.
     pub run: RunName,
     /// Its name.
@@ -20,28 +20,28 @@ pub struct Piece {
 
 /// The objects that make up a partition's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct BucketLog {
     /// The newest log start, with the epoch of the leader that wrote it.
     pub start: Option<(LeaderEpoch, Offset)>,
-    /// The pieces that end above that start, by offset. They do not overlap, but there may be gaps.
-    pub pieces: Vec<Piece>,
+    /// The spans that end above that start, by offset. They do not overlap, but there may be gaps.
+    pub spans: Vec<ObjectSpan>,
 }
 
-impl Survey {
+impl BucketLog {
     /// Evaluates a listing of `dir`, and ignores foreign paths in it.
     ///
-    /// A run begins at the agreed remote end. So whatever earlier runs have beyond its base was never
-    /// agreed, or was removed by a rewind.
-    pub fn of(dir: &PartitionDir, listing: &[Listed]) -> Survey {
-        Survey::until(dir, listing, None)
+    /// A run begins at the agreed remote end. So the records of earlier runs beyond its base were never agreed, or were
+    /// removed by a rewind.
+    pub fn of(dir: &PartitionDir, listing: &[ListedObject]) -> BucketLog {
+        BucketLog::until(dir, listing, None)
     }
 
-    /// Like [`Survey::of`], for the log as it was while `last` was its last run.
-    pub fn until(dir: &PartitionDir, listing: &[Listed], last: Option<RunName>) -> Survey {
+    /// Like [`BucketLog::of`], for the log as it was while `last` was its last run.
+    pub fn until(dir: &PartitionDir, listing: &[ListedObject], last: Option<RunName>) -> BucketLog {
         let mut start = None;
         let mut abandoned = BTreeSet::new();
         let mut runs = BTreeMap::<RunName, Vec<(ObjectName, u64)>>::new();
-        for Listed { path, bytes } in listing {
+        for ListedObject { path, bytes } in listing {
             match dir.parse(path) {
                 Some(Entry::Object(run, name)) => runs.entry(run).or_default().push((name, *bytes)),
                 Some(Entry::Start(epoch, offset)) => start = start.max(Some((epoch, offset))),
@@ -58,9 +58,9 @@ impl Survey {
             };
             belongs && last.is_none_or(|last| *run <= last)
         });
-        let mut pieces = Vec::new();
+        let mut spans = Vec::new();
         for (run, objects) in runs {
-            pieces.extend(chain(objects).into_iter().map(|(name, bytes)| Piece {
+            spans.extend(chain(objects).into_iter().map(|(name, bytes)| ObjectSpan {
                 run,
                 name,
                 bytes,
@@ -68,16 +68,15 @@ impl Survey {
             }));
         }
         let mut limit = Offset(i64::MAX);
-        for run in pieces.chunk_by_mut(|a, b| a.run == b.run).rev() {
-            for piece in run.iter_mut().rev() {
-                piece.end = piece.end.min(limit);
-                limit = limit.min(piece.name.base);
+        for run in spans.chunk_by_mut(|a, b| a.run == b.run).rev() {
+            for span in run.iter_mut().rev() {
+                span.end = span.end.min(limit);
+                limit = limit.min(span.name.base);
             }
             limit = limit.min(run[0].run.base);
         }
-        pieces
-            .retain(|piece| piece.end > piece.name.base && start.is_none_or(|(_, start)| piece.end > start));
-        Survey { start, pieces }
+        spans.retain(|span| span.end > span.name.base && start.is_none_or(|(_, start)| span.end > start));
+        BucketLog { start, spans }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Which keys a log compares when its settings change.
+//! Switches the key index of a log when its deduplication settings change.
 //!
 //! ```text
 //!   start                        the keys of the window are read first; until then the leader refuses records
@@ -9,28 +9,28 @@
 //! If a new `dedup.key` applied at once, all replicas would refuse records at the same time.
 
 use super::{Dedup, KeyBudget};
-use crate::log::Inner;
+use crate::log::LogState;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{BatchHeader, DedupConfig, Offset};
 use uuid::Uuid;
 
-/// The indexes of one log.
+/// The key index in force for one log, and its successor while `dedup.key` changes.
 #[derive(Debug, Default)]
-pub(crate) struct DedupRule {
+pub(crate) struct DedupIndexes {
     /// The index that appends are compared with, created when it is first needed.
     pub current: Option<Dedup>,
-    /// The index that takes its place once it covers the log.
+    /// The index that replaces `current` once it covers the log.
     pub next: Option<Dedup>,
-    /// The topic's settings are known, so that a change of them is one.
+    /// The topic's settings are known, so that new settings count as a change.
     configured: bool,
 }
 
-impl DedupRule {
+impl DedupIndexes {
     /// `configured`: the log is new, and its settings are those of its topic.
-    pub fn new(configured: bool) -> DedupRule {
-        DedupRule { configured, ..DedupRule::default() }
+    pub fn new(configured: bool) -> DedupIndexes {
+        DedupIndexes { configured, ..DedupIndexes::default() }
     }
 
     fn all(&mut self) -> impl Iterator<Item = &mut Dedup> {
@@ -56,8 +56,8 @@ impl DedupRule {
         }
     }
 
-    pub fn date_from_future(&mut self, now_ms: i64) {
-        self.all().for_each(|dedup| dedup.index.date_from_future(now_ms));
+    pub fn date_from_future(&mut self, wall_ms: i64) {
+        self.all().for_each(|dedup| dedup.index.date_from_future(wall_ms));
     }
 
     pub fn move_times(&mut self, by_ms: i64) {
@@ -69,10 +69,10 @@ impl DedupRule {
         secret: Uuid,
         batches: &Bytes,
         headers: &[BatchHeader],
-        now_ms: i64,
+        wall_ms: i64,
         key_ages: &[(i64, i64)],
     ) {
-        self.all().for_each(|dedup| dedup.appended(secret, batches, headers, now_ms, key_ages));
+        self.all().for_each(|dedup| dedup.appended(secret, batches, headers, wall_ms, key_ages));
     }
 
     /// Forgets all keys, because the log is empty.
@@ -88,7 +88,7 @@ impl DedupRule {
         }
     }
 
-    /// Where that index continues; `None` if nothing is missing.
+    /// The offset at which the index from [`behind`](Self::behind) continues; `None` if nothing is missing.
     pub fn behind_at(&self, end: Offset) -> Option<Offset> {
         let current = self.current.as_ref().map(|current| current.next).filter(|next| *next < end);
         current.or_else(|| self.next.as_ref().map(|next| next.next))
@@ -106,7 +106,7 @@ impl DedupRule {
     }
 }
 
-impl Inner {
+impl LogState {
     /// The setting that appends follow now.
     pub fn dedup_in_force(&self) -> Option<DedupConfig> {
         match &self.dedup.next {
@@ -154,13 +154,13 @@ impl Inner {
     }
 
     /// Returns the start of the first segment with an append within the window.
-    pub fn window_start(&self, now_ms: i64, window_ms: i64) -> Offset {
+    pub fn window_start(&self, wall_ms: i64, window_ms: i64) -> Offset {
         // The present is later than the last append, so this is no less than the window. An earlier one may have been
         // dated by a clock that was ahead.
         let mut times = self.segments.iter().rev().map(|segment| segment.newest_append_ms);
         let last_ms = times.find(|at_ms| *at_ms != TIME_UNKNOWN).unwrap_or(0);
-        let now_ms = if now_ms == TIME_UNKNOWN { last_ms } else { now_ms };
-        let since_ms = now_ms.saturating_sub(window_ms);
+        let wall_ms = if wall_ms == TIME_UNKNOWN { last_ms } else { wall_ms };
+        let since_ms = wall_ms.saturating_sub(window_ms);
         let first = self.segments.iter().find(|segment| segment.newest_append_ms >= since_ms);
         first.map_or(self.end, |segment| segment.base.max(self.start))
     }

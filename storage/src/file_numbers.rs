@@ -61,12 +61,12 @@ pub fn appended_beside(number: u64) -> u64 {
     appended(count(number))
 }
 
-/// Whether a number that was read from disk can be one.
+/// Whether a number that was read from disk is a valid file number.
 pub fn is_sound(number: u64) -> bool {
     count(number) <= COUNTED_MAX
 }
 
-/// Returns the number of a log's next appended file, as read from disk; `None` if it cannot be one. After the
+/// Returns the number of a log's next appended file, as read from disk; `None` if it is invalid. After the
 /// first range, earlier releases wrote the number after it and then stopped.
 pub fn read_next(number: u64) -> Option<u64> {
     match number {

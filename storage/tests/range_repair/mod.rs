@@ -48,7 +48,7 @@ pub fn segments(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
 }
 
 /// Returns file and positions of the batch that holds `offset`. The headers before it must be intact.
-pub fn place_of(disk: &SimDisk, offset: i64) -> (PathBuf, Range<u64>) {
+pub fn position_of(disk: &SimDisk, offset: i64) -> (PathBuf, Range<u64>) {
     for (path, len) in segments(disk) {
         let bytes = disk.read_file(&path, len).unwrap();
         let mut position = 0;
@@ -65,7 +65,7 @@ pub fn place_of(disk: &SimDisk, offset: i64) -> (PathBuf, Range<u64>) {
 
 /// Flips the last bit of the batch that holds `offset`.
 pub fn flip(disk: &SimDisk, offset: i64) {
-    let (path, bytes) = place_of(disk, offset);
+    let (path, bytes) = position_of(disk, offset);
     disk.flip_bit(&path, bytes.end - 1, 0).unwrap();
 }
 
@@ -80,22 +80,22 @@ pub fn remove_all(disk: &SimDisk, suffix: &str) {
 }
 
 #[derive(Debug, Default)]
-pub struct Mended {
+pub struct RepairStats {
     pub offsets: u64,
     pub fetches: usize,
 }
 
 /// Repairs all known ranges of `log` as far as `source` can, with one batch or two for each fetch.
-pub fn mend(
+pub fn repair_from_source(
     log: &Arc<PartitionLog>,
     source: &Arc<PartitionLog>,
-    takes_loss: bool,
-) -> Result<Mended, RepairError> {
+    accepts_loss: bool,
+) -> Result<RepairStats, RepairError> {
     let mut from = Offset(0);
-    let mut mended = Mended::default();
-    while let Some(mut repair) = log.begin_repair(from, takes_loss)? {
+    let mut stats = RepairStats::default();
+    while let Some(mut repair) = log.begin_repair(from, accepts_loss)? {
         while let Some(wanted) = repair.wanted() {
-            mended.fetches += 1;
+            stats.fetches += 1;
             repair.source_compacted_to(source.compacted_to());
             match source.read_for_repair(wanted.start, 200) {
                 Ok(batches) if batches.is_empty() => repair.skip_to(ALL.end),
@@ -105,7 +105,7 @@ pub fn mend(
             }
         }
         from = repair.end();
-        mended.offsets += repair.finish()?;
+        stats.offsets += repair.finish()?;
     }
-    Ok(mended)
+    Ok(stats)
 }

@@ -1,17 +1,17 @@
-//! Reads at a start that do not give up at the first error. An error of the device may pass: its connection was
-//! reset, or it is still busy with its own recovery. Bytes count as lost only once reads of them have failed for some
+//! Retries failed reads at startup. An error of the device may be transient: its connection was
+//! reset, or it is still busy with its own recovery. Bytes count as lost only once their reads have failed for some
 //! time.
 
-use super::failure::{is_device_error, may_pass};
+use super::failure::{is_device_error, is_transient};
 use super::{BLOCK, Disk, DiskFile};
 use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Time that all repeated reads of one start wait together. A disk with many bad sectors must not delay it by this
-/// for each of them.
-const PATIENCE: Duration = Duration::from_secs(12);
+/// Total time that the retries of one start may wait. It is shared, so that each further bad sector does not delay
+/// the start again.
+const RETRY_BUDGET: Duration = Duration::from_secs(12);
 /// First pause before a read is repeated. Each further one is twice as long, up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -21,31 +21,31 @@ const SINGLE_BLOCKS: u32 = 16;
 
 /// Repeats failed reads for a limited time.
 #[derive(Debug)]
-pub struct PatientReads<'a> {
+pub struct RetryingReads<'a> {
     disk: &'a dyn Disk,
     left: Cell<Duration>,
 }
 
-/// Result of [`PatientReads::read_around`].
+/// Result of [`RetryingReads::read_around`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadAround {
+pub struct PartialRead {
     /// Number of bytes up to the end of the buffer or of the file.
     pub filled: usize,
-    /// Positions in the file of those that are unreadable and were replaced by zeros.
+    /// Positions in the file of the bytes that are unreadable and were replaced by zeros.
     pub gaps: Vec<Range<u64>>,
 }
 
-impl<'a> PatientReads<'a> {
+impl<'a> RetryingReads<'a> {
     pub fn new(disk: &'a dyn Disk) -> Self {
-        PatientReads { disk, left: Cell::new(PATIENCE) }
+        RetryingReads { disk, left: Cell::new(RETRY_BUDGET) }
     }
 
-    /// Repeats a read until it succeeds, its error is one that cannot pass, or the time is used up.
+    /// Repeats a read until it succeeds, its error is permanent, or the time is used up.
     pub fn repeat<T>(&self, mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut pause = PAUSE;
         loop {
             match read() {
-                Err(error) if may_pass(&error) && !self.left.get().is_zero() => {
+                Err(error) if is_transient(&error) && !self.left.get().is_zero() => {
                     let time = pause.min(self.left.get());
                     tracing::warn!(%error, "a read failed and is tried again");
                     self.disk.pause(time);
@@ -59,7 +59,7 @@ impl<'a> PatientReads<'a> {
 
     /// Fills the buffer up to the end of the file. Blocks that stay unreadable become zeros, so that the checksums over
     /// them do not match.
-    pub fn read_around(&self, file: &dyn DiskFile, buffer: &mut [u8], at: u64) -> io::Result<ReadAround> {
+    pub fn read_around(&self, file: &dyn DiskFile, buffer: &mut [u8], at: u64) -> io::Result<PartialRead> {
         let mut filled = 0;
         let mut gaps = Vec::new();
         let mut failed = 0u32;
@@ -84,7 +84,7 @@ impl<'a> PatientReads<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(ReadAround { filled, gaps })
+        Ok(PartialRead { filled, gaps })
     }
 }
 
@@ -97,39 +97,39 @@ mod tests {
 
     const PATH: &str = "/file";
 
-    fn spoiled(pages: &[(u64, Option<u32>)]) -> (SimDisk, Vec<u8>) {
+    fn with_unreadable_pages(pages: &[(u64, Option<u32>)]) -> (SimDisk, Vec<u8>) {
         let disk = SimDisk::new(1);
         let content: Vec<u8> = (0..40_000u32).map(|n| (n % 251 + 1) as u8).collect();
         let file = disk.open(Path::new(PATH), OpenMode::CreateNew).unwrap();
         file.write_all_at(&[IoSlice::new(&content)], 0).unwrap();
         for (page, reads) in pages {
-            disk.spoil(Path::new(PATH), page * BLOCK as u64, *reads).unwrap();
+            disk.make_unreadable(Path::new(PATH), page * BLOCK as u64, *reads).unwrap();
         }
         (disk, content)
     }
 
     #[test]
     fn an_error_that_passes_leaves_no_gap() {
-        let (disk, content) = spoiled(&[(1, Some(3)), (5, Some(2))]);
-        let reads = PatientReads::new(&disk);
+        let (disk, content) = with_unreadable_pages(&[(1, Some(3)), (5, Some(2))]);
+        let reads = RetryingReads::new(&disk);
         let file = disk.open(Path::new(PATH), OpenMode::Read).unwrap();
         let mut buffer = vec![0; 50_000];
         let found = reads.read_around(&*file, &mut buffer, 100).unwrap();
-        assert_eq!(found, ReadAround { filled: content.len() - 100, gaps: Vec::new() });
+        assert_eq!(found, PartialRead { filled: content.len() - 100, gaps: Vec::new() });
         assert_eq!(buffer[..found.filled], content[100..]);
     }
 
     #[test]
     fn blocks_that_stay_unreadable_become_zeros_and_cost_a_limited_time() {
-        let (disk, mut content) = spoiled(&[(1, None), (9, None)]);
-        let reads = PatientReads::new(&disk);
+        let (disk, mut content) = with_unreadable_pages(&[(1, None), (9, None)]);
+        let reads = RetryingReads::new(&disk);
         let file = disk.open(Path::new(PATH), OpenMode::Read).unwrap();
         let mut buffer = vec![7; content.len()];
         let found = reads.read_around(&*file, &mut buffer, 0).unwrap();
-        assert_eq!(found, ReadAround { filled: content.len(), gaps: vec![4096..8192, 36_864..40_000] });
+        assert_eq!(found, PartialRead { filled: content.len(), gaps: vec![4096..8192, 36_864..40_000] });
         content[BLOCK..2 * BLOCK].fill(0);
         content[9 * BLOCK..].fill(0);
         assert_eq!(buffer, content);
-        assert_eq!(disk.take_latency(), PATIENCE);
+        assert_eq!(disk.take_latency(), RETRY_BUDGET);
     }
 }

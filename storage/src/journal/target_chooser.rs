@@ -45,12 +45,12 @@ const JOURNAL_COST_FACTOR: f64 = 3.0;
 
 /// Bytes and files of the appends in one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct GroupLoad {
     pub bytes: usize,
     pub files: usize,
 }
 
-impl Load {
+impl GroupLoad {
     pub fn is_bulk(self) -> bool {
         self.bytes >= BULK_BYTES && self.bytes >= self.files * FILE_BYTES
     }
@@ -66,7 +66,7 @@ pub struct BacklogDetector {
 impl BacklogDetector {
     /// Records the next group, behind which `waiting_bytes` are queued, and returns whether there is a backlog. The queue
     /// alone does not show that: producers that wait for their acknowledgements may have all their bytes in one group.
-    pub fn observe(&mut self, load: Load, waiting_bytes: usize) -> bool {
+    pub fn observe(&mut self, load: GroupLoad, waiting_bytes: usize) -> bool {
         let is_large = load.bytes >= BACKLOG_BYTES;
         let is_repeated = is_large && self.groups_left > 0;
         self.groups_left = if is_large { BACKLOG_GROUPS } else { self.groups_left.saturating_sub(1) };
@@ -112,7 +112,7 @@ impl TargetChooser {
         }
     }
 
-    pub fn choose(&mut self, load: Load) -> CommitTarget {
+    pub fn choose(&mut self, load: GroupLoad) -> CommitTarget {
         if load.files == 0 {
             return CommitTarget::Journal;
         }
@@ -162,18 +162,18 @@ impl TargetChooser {
     }
 
     /// The time that a sync of the segments usually takes for this group; zero before the first measurement.
-    pub fn expected_sync_time(&self, load: Load) -> Duration {
+    pub fn expected_sync_time(&self, load: GroupLoad) -> Duration {
         let seconds = self.segments_seconds.unwrap_or(0.0) * load.bytes as f64;
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX / 2)
     }
 
     /// Records a group that was written to the journal without a choice.
-    pub fn record_unmeasured(&mut self, load: Load) {
+    pub fn record_unmeasured(&mut self, load: GroupLoad) {
         self.dirty_bytes = self.dirty_bytes.saturating_add(load.bytes).min(ALLOWANCE_BYTES as usize);
     }
 
     /// Records how long a group took to become durable.
-    pub fn record(&mut self, target: CommitTarget, load: Load, took: Duration) {
+    pub fn record(&mut self, target: CommitTarget, load: GroupLoad, took: Duration) {
         if !load.is_bulk() {
             self.record_unmeasured(load);
             return;
@@ -220,7 +220,7 @@ fn next_average(average: Option<f64>, bytes: f64, took: Duration, is_probe: bool
 mod tests {
     use super::*;
 
-    const BULK: Load = Load { bytes: 4 << 20, files: 12 };
+    const BULK: GroupLoad = GroupLoad { bytes: 4 << 20, files: 12 };
 
     /// Lets groups of bulk take these times, in milliseconds. Returns how many of the last 640 went to the segments.
     fn bulk_in_segments(chooser: &mut TargetChooser, journal_ms: u64, segments_ms: u64) -> usize {
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn large_groups_are_a_backlog_if_they_repeat_or_more_waits_behind_them() {
-        const SMALL: Load = Load { bytes: 100_000, files: 12 };
+        const SMALL: GroupLoad = GroupLoad { bytes: 100_000, files: 12 };
         let mut detector = BacklogDetector::default();
         let groups = [BULK, SMALL, SMALL, SMALL, SMALL, BULK, BULK, SMALL, BULK];
         let backlogs = groups.map(|load| detector.observe(load, 0));
@@ -249,8 +249,11 @@ mod tests {
     #[test]
     fn small_batches_go_to_the_journal_and_bulk_to_the_segments() {
         let mut chooser = TargetChooser::new(CommitMode::Measured);
-        for load in [Load::default(), Load { bytes: 100_000, files: 1 }, Load { bytes: 4 << 20, files: 2000 }]
-        {
+        for load in [
+            GroupLoad::default(),
+            GroupLoad { bytes: 100_000, files: 1 },
+            GroupLoad { bytes: 4 << 20, files: 2000 },
+        ] {
             assert_eq!(chooser.choose(load), CommitTarget::Journal, "{load:?}");
         }
         assert_eq!(bulk_in_segments(&mut chooser, 20, 30), 620, "the journal is measured now and then");
@@ -267,7 +270,7 @@ mod tests {
 
     #[test]
     fn bulk_is_measured_also_with_small_groups_in_between() {
-        const SMALL: Load = Load { bytes: 100_000, files: 12 };
+        const SMALL: GroupLoad = GroupLoad { bytes: 100_000, files: 12 };
         let mut chooser = TargetChooser::new(CommitMode::Measured);
         let mut in_segments = |segments_ms| {
             let groups = (0..6400).filter(|_| {
@@ -291,7 +294,7 @@ mod tests {
         for _ in 0..1000 {
             chooser.record(
                 CommitTarget::Journal,
-                Load { bytes: 100_000, files: 12 },
+                GroupLoad { bytes: 100_000, files: 12 },
                 Duration::from_millis(1),
             );
         }
@@ -358,7 +361,7 @@ mod tests {
 
     #[test]
     fn small_groups_of_bulk_do_not_make_a_target_look_slow() {
-        const SMALLEST: Load = Load { bytes: BULK_BYTES, files: 1 };
+        const SMALLEST: GroupLoad = GroupLoad { bytes: BULK_BYTES, files: 1 };
         let mut chooser = TargetChooser::new(CommitMode::Measured);
         assert_eq!(bulk_in_segments(&mut chooser, 20, 30), 620);
         for _ in 0..8 {
