@@ -1,7 +1,7 @@
 //! Gives every library in this process simulated time, on threads that have a simulated world.
 //!
 //! The broker reads clocks through its `Env`, but libraries do not. HTTP/2, for example, forgets a reset
-//! stream one second later by `std::time::Instant` and answers a late frame differently from then on. On a
+//! stream one second later by `std::time::Instant` and responds to a late frame differently from then on. On a
 //! busy machine, where a simulated second takes longer, a run then sent one frame more, and everything after
 //! it was different. So this module defines `clock_gettime`, through which the standard library reads all
 //! clocks. Linked into the binary it takes precedence over the C library's function; it returns simulated

@@ -101,7 +101,7 @@ impl AsyncRead for SimIo {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        Pin::new(&mut self.stream.reading).poll_read(cx, buf)
+        Pin::new(&mut self.stream.read_half).poll_read(cx, buf)
     }
 }
 
@@ -110,7 +110,7 @@ impl AsyncWrite for SimIo {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        let written = Pin::new(&mut self.stream.writing).poll_write(cx, bytes);
+        let written = Pin::new(&mut self.stream.write_half).poll_write(cx, bytes);
         if self.net.trace.wants_detail()
             && let Poll::Ready(Ok(count)) = written
         {
@@ -123,14 +123,14 @@ impl AsyncWrite for SimIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream.writing).poll_flush(cx)
+        Pin::new(&mut self.stream.write_half).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        Pin::new(&mut self.stream.writing).poll_shutdown(cx)
+        Pin::new(&mut self.stream.write_half).poll_shutdown(cx)
     }
 }
 

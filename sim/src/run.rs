@@ -11,9 +11,9 @@ use crate::faults::{FaultCounters, FaultKind, damage};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::queues::{Decision, Protocol, QueueStep};
-use crate::history::registry::Reply;
-use crate::history::transactions::Step;
-use crate::history::{Admission, Event, EventKind, Outcome};
+use crate::history::registry::RegistryResponse;
+use crate::history::transactions::TransactionStep;
+use crate::history::{AccessDecision, Event, EventKind, Outcome};
 use crate::invariants;
 use crate::invariants::i19_liveness::identical;
 use crate::linked;
@@ -57,7 +57,7 @@ impl RunOptions {
     }
 }
 
-/// Upper bounds on what a seed draws. Whatever stays within them is drawn as without them.
+/// Upper bounds on what a seed draws. Values within the bounds are drawn exactly as without limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub nodes: usize,
@@ -156,7 +156,7 @@ pub struct WorkCounters {
     pub locks_renewed: u64,
     pub decisions_refused: u64,
     pub decisions_unknown: u64,
-    /// Requests of the nodes to the bucket, and answered lookups by time in tiered topics.
+    /// Requests of the nodes to the bucket, and completed lookups by time in tiered topics.
     pub bucket_puts: u64,
     pub bucket_gets: u64,
     pub bucket_deletes: u64,
@@ -191,17 +191,17 @@ impl WorkCounters {
             EventKind::Assigned { .. } => self.rebalances += 1,
             EventKind::Probed { .. } => self.lookups += 1,
             EventKind::AccessChanged { outcome: Outcome::Acknowledged(()), .. } => self.access_changes += 1,
-            EventKind::AccessAnswer { response, .. } => match response {
-                Admission::Served => self.access_served += 1,
-                Admission::LoginRefused(_) | Admission::Denied(_) => self.access_refused += 1,
-                Admission::Unknown(_) => {}
+            EventKind::AccessAnswer { answer: response, .. } => match response {
+                AccessDecision::Served => self.access_served += 1,
+                AccessDecision::LoginRefused(_) | AccessDecision::Denied(_) => self.access_refused += 1,
+                AccessDecision::Unknown(_) => {}
             },
-            EventKind::RegistryAnswer { outcome: Outcome::Acknowledged(reply), .. } => match reply {
-                Reply::Registered(_) => self.schemas_registered += 1,
-                Reply::Found(_) | Reply::NotFound(_) => self.schemas_read += 1,
-                Reply::Deleted(_) => self.schemas_deleted += 1,
-                Reply::InvalidRecord(_) => self.schema_ids_refused += 1,
-                Reply::Done => {}
+            EventKind::RegistryAnswer { outcome: Outcome::Acknowledged(response), .. } => match response {
+                RegistryResponse::Registered(_) => self.schemas_registered += 1,
+                RegistryResponse::Found(_) | RegistryResponse::NotFound(_) => self.schemas_read += 1,
+                RegistryResponse::Deleted(_) => self.schemas_deleted += 1,
+                RegistryResponse::InvalidRecord(_) => self.schema_ids_refused += 1,
+                RegistryResponse::Done => {}
             },
             EventKind::Queue { step, .. } => match step {
                 QueueStep::Written { .. } => self.jobs_written += 1,
@@ -219,14 +219,16 @@ impl WorkCounters {
                 _ => {}
             },
             EventKind::Transactional { step, .. } => match step {
-                Step::Ended { commit: false, .. } => self.transactions_aborted += 1,
-                Step::Ended { outcome: Outcome::Acknowledged(()), .. } => self.transactions_committed += 1,
-                Step::Ended { outcome: Outcome::Failed(_), .. } => self.transactions_refused += 1,
-                Step::Ended { outcome: Outcome::Unknown(_), .. } => self.transactions_unknown += 1,
-                Step::Abandoned { .. } => self.transactions_abandoned += 1,
-                Step::Late { .. } => self.transactions_late += 1,
-                Step::Read { records, .. } => self.committed_read += records.len() as u64,
-                Step::Write { copy_of: Some(_), .. } => self.copied += 1,
+                TransactionStep::Ended { commit: false, .. } => self.transactions_aborted += 1,
+                TransactionStep::Ended { outcome: Outcome::Acknowledged(()), .. } => {
+                    self.transactions_committed += 1
+                }
+                TransactionStep::Ended { outcome: Outcome::Failed(_), .. } => self.transactions_refused += 1,
+                TransactionStep::Ended { outcome: Outcome::Unknown(_), .. } => self.transactions_unknown += 1,
+                TransactionStep::Abandoned { .. } => self.transactions_abandoned += 1,
+                TransactionStep::Late { .. } => self.transactions_late += 1,
+                TransactionStep::Read { records, .. } => self.committed_read += records.len() as u64,
+                TransactionStep::Write { copy_of: Some(_), .. } => self.copied += 1,
                 _ => {}
             },
             _ => {}
@@ -386,8 +388,8 @@ fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault>
 /// The phase with faults of an exploration.
 fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<Vec<PendingCheck>, Failure> {
     let begun = harness.world.now_us();
-    if let Some(reach) = harness.plan.damage {
-        harness.injector.allow_damage(reach);
+    if let Some(damage_scope) = harness.plan.damage {
+        harness.injector.allow_damage(damage_scope);
     }
     harness.schedule = Schedule::new(begun, draw_faults(harness, options));
     let mut checks = Vec::new();

@@ -1,6 +1,6 @@
 //! The plan of one run: its nodes, topics and clients, drawn from the seed.
 
-use crate::faults::damage::Reach;
+use crate::faults::damage::DamageScope;
 use crate::history::{Acks, TopicSettings};
 use crate::linked::LinkedPlan;
 use crate::pace::Pace;
@@ -8,8 +8,8 @@ use crate::run::Limits;
 use crate::seeds::Seed;
 use crate::workload::access::{self, AccessClient, AccessPlan, Addresses};
 use crate::workload::group::MemberPlan;
-use crate::workload::http::{self, HttpClientMix, HttpUser};
-use crate::workload::kafka::KafkaUser;
+use crate::workload::http::{self, HttpClientMix, HttpProcess};
+use crate::workload::kafka::KafkaClient;
 use crate::workload::kafka::client_mix::{self as kafka, KafkaClientMix};
 use crate::workload::offsets::WatcherPlan;
 use crate::workload::produce::{ATTEMPT, ProducerPlan, TopicKind};
@@ -59,9 +59,9 @@ pub struct RunPlan {
     /// The nodes have a bucket, and the topics are tiered.
     pub tiering: Option<TierPlan>,
     /// Files are damaged at any time. `None`: only bits of logs flip, while all replicas are in sync.
-    pub damage: Option<Reach>,
+    pub damage: Option<DamageScope>,
     pub pace: Pace,
-    /// `Alternating` treats most batches as bulk: they are synced in their segments while others pass them.
+    /// `Alternating` treats most batches as bulk: they are synced in their segments while other batches overtake them.
     pub commit_mode: CommitMode,
     /// `auto.balance.delay.ms`. `None`: the default, which few runs outlast without a fault.
     pub balance_delay: Option<Duration>,
@@ -457,13 +457,13 @@ impl RunPlan {
     }
 
     /// Kafka clients by host name. `bootstrap`: addresses of the Kafka listeners.
-    pub fn kafka_users(&self, bootstrap: &str) -> Vec<(String, KafkaUser)> {
-        self.kafka.as_ref().map(|kafka| kafka.users(bootstrap, &self.topics, self.pace)).unwrap_or_default()
+    pub fn kafka_clients(&self, bootstrap: &str) -> Vec<(String, KafkaClient)> {
+        self.kafka.as_ref().map(|kafka| kafka.clients(bootstrap, &self.topics, self.pace)).unwrap_or_default()
     }
 
     /// The gateway and its clients by host name. `bootstrap`: addresses for the gateway's SDK.
-    pub fn http_users(&self, bootstrap: &str) -> Vec<(String, HttpUser)> {
-        self.http.as_ref().map(|http| http.users(bootstrap, &self.topics, self.pace)).unwrap_or_default()
+    pub fn http_processes(&self, bootstrap: &str) -> Vec<(String, HttpProcess)> {
+        self.http.as_ref().map(|http| http.processes(bootstrap, &self.topics, self.pace)).unwrap_or_default()
     }
 
     /// The administrator and visitors by host name.

@@ -8,7 +8,7 @@ use strandline_sim::run::Limits;
 use strandline_sim::run_plan::draw_run_plan;
 use strandline_sim::seeds::Seed;
 use strandline_sim::trace::{Detail, Trace};
-use strandline_sim::workload::neighbours::Requests;
+use strandline_sim::workload::neighbours::RequestKind;
 
 fn assert_served_beside(neighbour: Neighbour) {
     for number in 1..=quick_or_whole(1, 4) {
@@ -29,22 +29,22 @@ fn assert_served_beside(neighbour: Neighbour) {
 
 #[test]
 fn a_stalled_backfill_of_small_requests_delays_no_other_topic() {
-    assert_served_beside(Neighbour::StalledBackfill(Requests::SmallKafka));
+    assert_served_beside(Neighbour::StalledBackfill(RequestKind::SmallKafka));
 }
 
 #[test]
 fn a_stalled_backfill_of_large_requests_delays_no_other_topic() {
-    assert_served_beside(Neighbour::StalledBackfill(Requests::LargeSdk));
+    assert_served_beside(Neighbour::StalledBackfill(RequestKind::LargeSdk));
 }
 
 #[test]
 fn small_and_large_writes_get_their_turn_on_a_flooded_leader() {
-    assert_served_beside(Neighbour::FloodOfLeader(Requests::SmallKafka));
+    assert_served_beside(Neighbour::FloodOfLeader(RequestKind::SmallKafka));
 }
 
 #[test]
 fn replication_gets_its_turn_on_flooded_followers() {
-    assert_served_beside(Neighbour::FloodOfFollowers(Requests::SmallKafka));
+    assert_served_beside(Neighbour::FloodOfFollowers(RequestKind::SmallKafka));
 }
 
 #[test]

@@ -44,10 +44,10 @@ impl Pipeline {
 
 /// The bug: when partitions move to another worker, this one commits everything that it has *read*, as if it
 /// were processed, and drops the waiting orders. The next owner starts after them.
-struct Hasty(Pipeline);
+struct HastyListener(Pipeline);
 
 #[async_trait]
-impl RebalanceListener for Hasty {
+impl RebalanceListener for HastyListener {
     async fn on_assigned(&self, _: &ConsumerHandle, partitions: &[TopicPartition]) {
         self.0.0.lock().unwrap().owned.extend(partitions.iter().cloned());
     }
@@ -63,10 +63,10 @@ impl RebalanceListener for Hasty {
 
 /// The repair: a worker processes what it has read before it gives up a partition, and commits only processed
 /// orders.
-struct Patient(Pipeline);
+struct PatientListener(Pipeline);
 
 #[async_trait]
-impl RebalanceListener for Patient {
+impl RebalanceListener for PatientListener {
     async fn on_assigned(&self, _: &ConsumerHandle, partitions: &[TopicPartition]) {
         self.0.0.lock().unwrap().owned.extend(partitions.iter().cloned());
     }
@@ -93,8 +93,8 @@ async fn work(app: App, hasty: bool, database: Database) {
     let builder =
         client.consumer().group("workers").auto_commit(false).auto_offset_reset(AutoOffsetReset::Earliest);
     let builder = match hasty {
-        true => builder.rebalance_listener(Hasty(pipeline.clone())),
-        false => builder.rebalance_listener(Patient(pipeline.clone())),
+        true => builder.rebalance_listener(HastyListener(pipeline.clone())),
+        false => builder.rebalance_listener(PatientListener(pipeline.clone())),
     };
     let mut consumer = builder.build().unwrap();
     consumer.subscribe(["orders"]).unwrap();

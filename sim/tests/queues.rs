@@ -23,7 +23,7 @@ const GROUP: GroupSettings = GroupSettings {
 
 /// One step of a history. Job `n` is at offset `n`.
 #[derive(Clone, Copy)]
-enum Act {
+enum Action {
     /// A delivery of an offset, with its count.
     Get(i64, u32),
     /// A decision about the last delivery, which succeeds.
@@ -38,7 +38,7 @@ enum Act {
         has_letter: bool,
     },
 }
-use Act::{Commit, Decide, End, Get, NewLeader, Saved, WaitMs};
+use Action::{Commit, Decide, End, Get, NewLeader, Saved, WaitMs};
 
 /// Jobs 0 and 1 have the same key, and the others none.
 const DELAYED: i64 = 2;
@@ -76,7 +76,7 @@ fn log_with_first_job(has_it: bool) -> Log {
     Log { bounds: 0..1, records: has_it.then_some((0, record)).into_iter().collect() }
 }
 
-fn judge(history: &[Act]) -> Check {
+fn judge(history: &[Action]) -> Check {
     let oracle = QueueOracle::new(vec![GROUP], Vec::new());
     let step = |at_us, step| {
         oracle.clone().event(&Event { at_us, kind: EventKind::Queue { session: Session(1), step } })
@@ -124,14 +124,14 @@ fn judge(history: &[Act]) -> Check {
 }
 
 #[track_caller]
-fn tells_apart(invariant: &str, correct: &[Act], wrong: &[Act]) {
+fn tells_apart(invariant: &str, correct: &[Action], wrong: &[Action]) {
     assert_eq!(judge(correct), Ok(()));
     let violation = judge(wrong).expect_err("the second history is wrong");
     assert!(violation.invariant.starts_with(invariant), "{violation}");
 }
 
 #[test]
-fn an_answered_accept_is_saved_and_final() {
+fn an_acknowledged_accept_is_saved_and_final() {
     let get = Get(0, 1);
     let accept = Decide(Decision::Accept);
     tells_apart("I43", &[get, Saved(1, 0), accept], &[get, Saved(1, 1), accept]);

@@ -3,8 +3,8 @@
 
 use super::outcome::Outcome;
 use super::spec::RunSpec;
+use super::stopwatch::cpu_time;
 use super::verdict::Verdict;
-use super::wall::cpu_time;
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
@@ -23,14 +23,14 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Additional output of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Extras {
+pub struct ExtraOutputs {
     pub full_hash: bool,
     pub trace: Option<PathBuf>,
     pub timeline: Option<PathBuf>,
 }
 
-/// Runs `spec` in a new process and waits for its end, or kills it when its [`Usage`] reaches `deadline`.
-pub fn carry_out(spec: &RunSpec, extras: &Extras, deadline: Duration) -> Outcome {
+/// Runs `spec` in a new process and waits for its end, or kills it when its [`TimeUsage`] reaches `deadline`.
+pub fn carry_out(spec: &RunSpec, extras: &ExtraOutputs, deadline: Duration) -> Outcome {
     let mut args: Vec<OsString> = vec!["run".into(), "--json".into()];
     args.extend(spec.args().into_iter().map(OsString::from));
     if extras.full_hash {
@@ -41,13 +41,13 @@ pub fn carry_out(spec: &RunSpec, extras: &Extras, deadline: Duration) -> Outcome
             args.extend([OsString::from(option), path.clone().into_os_string()]);
         }
     }
-    let ended = std::env::current_exe().and_then(|program| {
+    let output = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
         command.args(args);
         finish(&mut command, deadline)
     });
-    match ended {
-        Ok(ended) => judge(spec, ended, deadline),
+    match output {
+        Ok(output) => judge(spec, output, deadline),
         Err(error) => {
             let what = format!("the run's process could not be started: {error}");
             Outcome::without_report(spec.clone(), Verdict::Crash, what, Vec::new())
@@ -55,9 +55,9 @@ pub fn carry_out(spec: &RunSpec, extras: &Extras, deadline: Duration) -> Outcome
     }
 }
 
-/// Output and end of a process.
+/// Output and exit status of a process.
 #[derive(Debug)]
-struct Ended {
+struct ProcessOutput {
     stdout: Vec<u8>,
     /// The last lines of standard error.
     last_lines: Vec<String>,
@@ -66,22 +66,22 @@ struct Ended {
     in_time: bool,
 }
 
-fn judge(spec: &RunSpec, ended: Ended, deadline: Duration) -> Outcome {
-    if !ended.in_time {
+fn judge(spec: &RunSpec, output: ProcessOutput, deadline: Duration) -> Outcome {
+    if !output.in_time {
         let what = format!("still running after {deadline:?} of CPU time, or blocked for that long; killed");
-        return Outcome::without_report(spec.clone(), Verdict::Deadline, what, ended.last_lines);
+        return Outcome::without_report(spec.clone(), Verdict::Deadline, what, output.last_lines);
     }
-    match serde_json::from_slice::<Outcome>(&ended.stdout) {
+    match serde_json::from_slice::<Outcome>(&output.stdout) {
         Ok(outcome) if outcome.spec == *spec => outcome,
         _ => {
-            let what = format!("the run's process ended without a report ({})", ended.status);
-            Outcome::without_report(spec.clone(), Verdict::Crash, what, ended.last_lines)
+            let what = format!("the run's process ended without a report ({})", output.status);
+            Outcome::without_report(spec.clone(), Verdict::Crash, what, output.last_lines)
         }
     }
 }
 
 /// Runs `command` to its end, or kills it at the deadline.
-fn finish(command: &mut Command, deadline: Duration) -> io::Result<Ended> {
+fn finish(command: &mut Command, deadline: Duration) -> io::Result<ProcessOutput> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child: Child = command.spawn()?;
     let stdout = child.stdout.take().expect("it is piped");
@@ -102,7 +102,7 @@ fn finish(command: &mut Command, deadline: Duration) -> io::Result<Ended> {
             child.kill()?;
         }
         let status = child.wait()?;
-        Ok(Ended {
+        Ok(ProcessOutput {
             stdout: report.join().expect("it does not panic"),
             last_lines: last_lines.join().expect("it does not panic"),
             status: status.to_string(),
@@ -112,7 +112,7 @@ fn finish(command: &mut Command, deadline: Duration) -> io::Result<Ended> {
 }
 
 fn ends_in_time(child: &Child, is_over: &Receiver<()>, deadline: Duration) -> bool {
-    let mut usage = Usage::default();
+    let mut usage = TimeUsage::default();
     while is_over.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
         usage.update(cpu_time(child.id()).unwrap_or_default());
         if usage.reaches(deadline) {
@@ -127,14 +127,14 @@ fn ends_in_time(child: &Child, is_over: &Receiver<()>, deadline: Duration) -> bo
 ///
 /// On a system that does not report CPU time, every child seems to be blocked, so its real time counts.
 #[derive(Debug, Default)]
-struct Usage {
+struct TimeUsage {
     cpu: Duration,
     /// Time since `cpu` last grew.
     blocked: Duration,
 }
 
-impl Usage {
-    /// Takes the child's CPU time at one check.
+impl TimeUsage {
+    /// Records the child's CPU time at one check.
     fn update(&mut self, cpu: Duration) {
         if cpu > self.cpu {
             self.cpu = cpu;
@@ -171,8 +171,8 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     fn shell(script: &str, deadline: Duration) -> Outcome {
-        let ended = finish(Command::new("sh").args(["-c", script]), deadline).unwrap();
-        judge(&samples::spec(3), ended, deadline)
+        let output = finish(Command::new("sh").args(["-c", script]), deadline).unwrap();
+        judge(&samples::spec(3), output, deadline)
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_child_on_a_busy_machine_gets_all_its_cpu_time() {
-        let mut usage = Usage::default();
+        let mut usage = TimeUsage::default();
         // The child gets one millisecond in two checks, so it runs for hours of real time.
         for check in 0..2 * LONG.as_millis() as u64 {
             usage.update(Duration::from_millis(check / 2));

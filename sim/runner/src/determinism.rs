@@ -1,6 +1,6 @@
 //! Checks determinism (I20): runs each seed twice in separate processes and compares the traces byte by byte.
 
-use super::child::{self, Extras};
+use super::child::{self, ExtraOutputs};
 use super::cli::CheckDeterminism;
 use super::outcome::Outcome;
 use super::spec::RunSpec;
@@ -15,7 +15,7 @@ use strandline_sim::invariants::i20_determinism::{NAME, first_difference};
 
 /// Result of running a seed twice.
 #[derive(Debug)]
-enum Pair {
+enum Comparison {
     Same(Outcome),
     Differ {
         runs: Box<[Outcome; 2]>,
@@ -45,9 +45,9 @@ pub fn check(command: &CheckDeterminism) -> io::Result<Verdict> {
         |spec| compare(&spec, command.keep.as_deref(), deadline),
         |pair| {
             seeds += 1;
-            all_same &= matches!(pair, Pair::Same(_));
+            all_same &= matches!(pair, Comparison::Same(_));
             let (text, verdict) = match pair {
-                Pair::Same(outcome) => {
+                Comparison::Same(outcome) => {
                     lines += outcome.trace_lines;
                     let failed = outcome.verdict.is_failure();
                     (
@@ -55,16 +55,16 @@ pub fn check(command: &CheckDeterminism) -> io::Result<Verdict> {
                         outcome.verdict,
                     )
                 }
-                Pair::NoReport(outcome) => (Some(report::failure(&outcome)), outcome.verdict),
-                Pair::Differ { runs, where_ } => (Some(differ(&runs, &where_)), Verdict::Determinism),
+                Comparison::NoReport(outcome) => (Some(report::failure(&outcome)), outcome.verdict),
+                Comparison::Differ { runs, where_ } => (Some(differ(&runs, &where_)), Verdict::Determinism),
             };
             worst = worst.max(verdict);
-            broken = text.map_or(Ok(()), |text| super::say(&text));
+            broken = text.map_or(Ok(()), |text| super::print_line(&text));
             if broken.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         },
     );
     broken?;
-    super::say(&format!(
+    super::print_line(&format!(
         "{} of commit {}, run twice each, {lines} lines of trace: {}",
         report::counted(seeds, "seed"),
         super::COMMIT,
@@ -96,23 +96,23 @@ fn differ(runs: &[Outcome; 2], where_: &str) -> String {
     )
 }
 
-fn compare(spec: &RunSpec, keep: Option<&Path>, deadline: Duration) -> Pair {
-    let extras = Extras { full_hash: true, ..Extras::default() };
+fn compare(spec: &RunSpec, keep: Option<&Path>, deadline: Duration) -> Comparison {
+    let extras = ExtraOutputs { full_hash: true, ..ExtraOutputs::default() };
     let runs = [child::carry_out(spec, &extras, deadline), child::carry_out(spec, &extras, deadline)];
     if let Some(run) = runs.iter().find(|run| run.trace_hash.is_empty()) {
-        return Pair::NoReport(run.clone());
+        return Comparison::NoReport(run.clone());
     }
-    if said(&runs[0]) == said(&runs[1]) {
+    if without_times(&runs[0]) == without_times(&runs[1]) {
         let [run, _] = runs;
-        return Pair::Same(run);
+        return Comparison::Same(run);
     }
     let where_ = locate(spec, keep, deadline)
         .unwrap_or_else(|error| format!("  their traces could not be compared: {error}"));
-    Pair::Differ { runs: Box::new(runs), where_ }
+    Comparison::Differ { runs: Box::new(runs), where_ }
 }
 
 /// The outcome without measured times: everything that follows from the seed.
-fn said(outcome: &Outcome) -> Outcome {
+fn without_times(outcome: &Outcome) -> Outcome {
     Outcome { wall_us: 0, cpu_us: None, ..outcome.clone() }
 }
 
@@ -124,7 +124,11 @@ fn locate(spec: &RunSpec, keep: Option<&Path>, deadline: Duration) -> io::Result
     };
     let paths: [PathBuf; 2] = [path("one"), path("other")];
     for path in &paths {
-        child::carry_out(spec, &Extras { trace: Some(path.clone()), ..Extras::default() }, deadline);
+        child::carry_out(
+            spec,
+            &ExtraOutputs { trace: Some(path.clone()), ..ExtraOutputs::default() },
+            deadline,
+        );
     }
     let found = first_difference(open(&paths[0])?, open(&paths[1])?);
     if keep.is_none() {
@@ -154,8 +158,8 @@ mod tests {
     fn only_the_times_of_an_outcome_may_differ_between_runs() {
         let one = super::super::outcome::samples::outcome(1, None);
         let slower = Outcome { wall_us: 9, cpu_us: Some(4), ..one.clone() };
-        assert_eq!(said(&one), said(&slower));
+        assert_eq!(without_times(&one), without_times(&slower));
         let other = Outcome { trace_lines: 13, ..one.clone() };
-        assert_ne!(said(&one), said(&other));
+        assert_ne!(without_times(&one), without_times(&other));
     }
 }

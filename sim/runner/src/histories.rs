@@ -1,4 +1,4 @@
-//! The command `histories`: the small clusters of [`strandline_walks::histories`] before the judge of outcomes.
+//! The command `histories`: runs the small clusters of [`strandline_walks::histories`] and checks their outcomes.
 
 use super::cli::Histories;
 use super::verdict::Verdict;

@@ -11,6 +11,7 @@
 
 mod child;
 mod cli;
+mod descriptions;
 mod determinism;
 mod histories;
 mod outcome;
@@ -19,12 +20,11 @@ mod report;
 mod shrink;
 mod single;
 mod spec;
+mod stopwatch;
 mod story;
 mod sweep;
 mod timeline;
 mod verdict;
-mod wall;
-mod words;
 mod years;
 
 use clap::Parser;
@@ -64,8 +64,8 @@ fn main() -> ExitCode {
 fn one(run: &cli::Run) -> io::Result<Verdict> {
     let outcome = single::carry_out(run)?;
     match run.json {
-        true => say(&serde_json::to_string(&outcome)?)?,
-        false => say(&report::run(&outcome))?,
+        true => print_line(&serde_json::to_string(&outcome)?)?,
+        false => print_line(&report::run(&outcome))?,
     }
     Ok(outcome.verdict)
 }
@@ -74,20 +74,20 @@ fn list() -> io::Result<Verdict> {
     let scenarios = strandline_sim::scenarios::all();
     let width = scenarios.iter().map(|scenario| scenario.name.len()).max().unwrap_or(0);
     for scenario in scenarios {
-        say(&format!("{:width$}  {}", scenario.name, scenario.about))?;
+        print_line(&format!("{:width$}  {}", scenario.name, scenario.about))?;
     }
-    for hazard in strandline_sim::scenarios::not_yet() {
-        say(&format!("{:width$}  (no scenario: {})", hazard.name, hazard.why))?;
+    for hazard in strandline_sim::scenarios::uncovered_hazards() {
+        print_line(&format!("{:width$}  (no scenario: {})", hazard.name, hazard.why))?;
     }
-    say("\nConditions that explorations draw:")?;
+    print_line("\nConditions that explorations draw:")?;
     for (_, condition) in strandline_sim::conditions::ALL {
-        say(&format!("{:width$}  {}", condition.name, condition.about))?;
+        print_line(&format!("{:width$}  {}", condition.name, condition.about))?;
     }
     Ok(Verdict::Fine)
 }
 
 /// Prints a line. A closed pipe is an error like that of a file, not a panic.
-fn say(text: &str) -> io::Result<()> {
+fn print_line(text: &str) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{text}")
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_sim::faults::FaultKind;
 
 /// Failures that a sweep reports with their events. More would hide the table; all are listed at the end.
-const TOLD_IN_FULL: usize = 8;
+const FULL_REPORTS_MAX: usize = 8;
 
 /// Report of a single run.
 pub fn run(outcome: &Outcome) -> String {
@@ -72,7 +72,7 @@ pub fn failure(outcome: &Outcome) -> String {
 /// Summary of a sweep.
 pub fn sweep(totals: &Totals, took: Duration) -> String {
     let mut text = String::new();
-    for outcome in totals.failures.iter().take(TOLD_IN_FULL) {
+    for outcome in totals.failures.iter().take(FULL_REPORTS_MAX) {
         writeln!(text, "{}", failure(outcome)).expect("infallible on a String");
     }
     let faults = column("faults", fault_names().into_iter().map(|name| (name, totals.faults[name])));
@@ -150,7 +150,7 @@ fn happened(counts: &BTreeMap<String, u64>, names: impl IntoIterator<Item = &'st
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
-/// Returns the words for a counter. A record that is sent again with its idempotency key counts once, but each of its
+/// Returns the label of a counter. A record that is sent again with its idempotency key counts once, but each of its
 /// acknowledgements counts.
 fn label(name: &str) -> &str {
     match name {

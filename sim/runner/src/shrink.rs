@@ -1,11 +1,11 @@
-//! Looks for a smaller run that fails in the same way. The seed stays the same, but less of what it draws
-//! happens.
+//! Looks for a smaller run that fails in the same way. The seed stays the same, but the run uses only a part of what
+//! the seed draws.
 //!
 //! Each dimension in turn is tried at several smaller sizes in parallel. The smallest one that still fails
 //! with the same verdict and invariant is kept, until no dimension shrinks further. Failures are not
 //! monotone in any dimension, so the result is small but not always the smallest.
 
-use super::child::{self, Extras};
+use super::child::{self, ExtraOutputs};
 use super::cli::Shrink;
 use super::outcome::{Outcome, Size};
 use super::spec::{RunSpec, Shape};
@@ -59,8 +59,7 @@ impl Dimension {
     }
 }
 
-/// A limit refers to what the seed draws, the counted size to what happened, and not everything drawn
-/// happens.
+/// A limit applies to what the seed draws. The measured size can be smaller, because not everything drawn happens.
 fn most(counted: usize, limit: Option<usize>) -> u64 {
     limit.unwrap_or(counted) as u64
 }
@@ -102,20 +101,20 @@ fn smallest(start: Outcome, mut runs: impl FnMut(Vec<RunSpec>) -> Vec<Outcome>) 
 pub fn shrink(command: &Shrink) -> io::Result<Verdict> {
     let deadline = Duration::from_secs(command.workers.deadline);
     let spec = RunSpec { seed: command.seed, shape: command.shape.clone() };
-    let one = |spec: RunSpec| child::carry_out(&spec, &Extras::default(), deadline);
+    let one = |spec: RunSpec| child::carry_out(&spec, &ExtraOutputs::default(), deadline);
     let start = one(spec);
     if !start.verdict.is_failure() {
-        super::say(&format!("seed {} does not fail: there is nothing to shrink", command.seed))?;
+        super::print_line(&format!("seed {} does not fail: there is nothing to shrink", command.seed))?;
         return Ok(Verdict::Fine);
     }
     if start.spec.shape.scenario.is_some() {
-        super::say(&format!(
+        super::print_line(&format!(
             "{}\nA scenario has its own clients, faults and times, so it cannot be shrunk.",
             report::failure(&start)
         ))?;
         return Ok(start.verdict);
     }
-    super::say(&format!("shrinking {}", report::headline(&start)))?;
+    super::print_line(&format!("shrinking {}", report::headline(&start)))?;
     let mut tried = 0;
     let found = smallest(start, |specs| {
         tried += specs.len();
@@ -129,7 +128,7 @@ pub fn shrink(command: &Shrink) -> io::Result<Verdict> {
         }
         outcomes
     });
-    super::say(&format!(
+    super::print_line(&format!(
         "\n{}\n{tried} runs tried; the smallest found:\n  {}",
         report::failure(&found),
         found.command()

@@ -2,9 +2,9 @@
 
 use super::cli::Run;
 use super::outcome::Outcome;
+use super::stopwatch::{Stopwatch, cpu_time, micros};
 use super::story::Story;
 use super::timeline::Timeline;
-use super::wall::{Stopwatch, cpu_time, micros};
 use parking_lot::Mutex;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,7 +64,7 @@ pub fn carry_out(command: &Run) -> io::Result<Outcome> {
     outcome.cpu_us = cpu_before.zip(cpu_after).map(|(before, after)| micros(after.saturating_sub(before)));
     outcome.size = watchers.story.size();
     if let Some(what) = &outcome.what {
-        outcome.story = watchers.story.tell(what, &trace.recent());
+        outcome.story = watchers.story.relevant_events(what, &trace.recent());
         outcome.story.extend(panics);
     }
     if let (Some(path), Some(timeline)) = (&command.timeline, watchers.timeline) {

@@ -133,7 +133,7 @@ fn known_scenario(name: &str) -> Result<String, String> {
     if scenarios::named(name).is_some() {
         return Ok(name.to_owned());
     }
-    match scenarios::not_yet().iter().find(|hazard| hazard.name == name) {
+    match scenarios::uncovered_hazards().iter().find(|hazard| hazard.name == name) {
         Some(hazard) => Err(format!("this hazard has no scenario: {}", hazard.why)),
         None => Err("there is no such scenario; `strandline-sim list` names them all".to_owned()),
     }

@@ -1,7 +1,7 @@
 //! Selects the last relevant events of a failed run: first those that name the violated attempt, partition,
 //! group or node, and always the faults.
 
-use super::words::{self, Subject};
+use super::descriptions::{self, Subject};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use strandline_sim::faults::FaultKind;
@@ -119,7 +119,7 @@ impl Watcher for Story {
 
     fn fault_is_over(&mut self, fault: FaultId, at_us: u64) {
         if let Some((_, line)) = self.faults.iter_mut().rev().find(|(known, _)| *known == fault) {
-            line.text += &format!(", until {}", words::seconds(at_us).trim_start());
+            line.text += &format!(", until {}", descriptions::seconds(at_us).trim_start());
         }
     }
 }
@@ -156,11 +156,11 @@ impl Story {
     }
 
     /// Relevant events of a run that failed with `what`. `notes`: the newest notes of the trace.
-    pub fn tell(&self, what: &str, notes: &[String]) -> Vec<String> {
+    pub fn relevant_events(&self, what: &str, notes: &[String]) -> Vec<String> {
         let wanted = self.subjects_of(what);
         let partitions = self.partitions_of_attempts();
         let subjects = |event: &Event| -> Vec<Subject> {
-            let mut subjects = words::subjects(&event.kind);
+            let mut subjects = descriptions::subjects(&event.kind);
             if let EventKind::Sent { attempt, .. } = event.kind
                 && let Some(tp) = partitions.get(&attempt)
             {
@@ -170,7 +170,7 @@ impl Story {
         };
         let line = |event: &Event| {
             let who = event.kind.session().and_then(|session| self.names.get(&session));
-            let text = words::describe(who.map(|name| &**name), &event.kind);
+            let text = descriptions::describe(who.map(|name| &**name), &event.kind);
             Line { at_us: event.at_us, subjects: Vec::new(), text }
         };
         let names = |event: &&Event, of: &dyn Fn(&Subject) -> bool| {
@@ -194,8 +194,9 @@ impl Story {
         lines.extend(about.iter().copied().chain(rest).cloned());
         lines.sort_by_key(|line| line.at_us);
         let mut story: Vec<String> =
-            lines.iter().map(|line| format!("{} {}", words::seconds(line.at_us), line.text)).collect();
-        let others: Vec<&String> = notes.iter().filter(|note| !words::is_event_or_fault(note)).collect();
+            lines.iter().map(|line| format!("{} {}", descriptions::seconds(line.at_us), line.text)).collect();
+        let others: Vec<&String> =
+            notes.iter().filter(|note| !descriptions::is_event_or_fault(note)).collect();
         if !others.is_empty() {
             story.push("last notes of the trace:".to_owned());
             story.extend(others.iter().rev().take(NOTE_LINES).rev().map(|note| (*note).clone()));
@@ -205,15 +206,15 @@ impl Story {
 
     /// Subjects that the text of the violation names.
     fn subjects_of(&self, what: &str) -> BTreeSet<Subject> {
-        let mut wanted = words::numbered_subjects(what);
+        let mut wanted = descriptions::numbered_subjects(what);
         let known = self
             .events
             .iter()
-            .flat_map(|event| words::subjects(&event.kind))
+            .flat_map(|event| descriptions::subjects(&event.kind))
             .chain(self.changes.iter().flat_map(|line| line.subjects.iter().cloned()));
         // Deduplicated, so that each is searched for only once.
         let known: BTreeSet<Subject> = known.filter(|subject| !subject.is_exact()).collect();
-        wanted.extend(known.into_iter().filter(|subject| words::names(what, subject)));
+        wanted.extend(known.into_iter().filter(|subject| descriptions::names(what, subject)));
         wanted
     }
 
@@ -278,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_story_prefers_the_violated_attempt_then_its_partition_and_has_all_faults() {
-        let story = busy().tell("attempt 23 was acknowledged in t-3 and is gone", &[]);
+        let story = busy().relevant_events("attempt 23 was acknowledged in t-3 and is gone", &[]);
         assert!(story[0].ends_with("FAULT crash: node-2, until 1.500000"), "{story:#?}");
         assert!(story[1].ends_with("FAULT bit rot: node-3"), "{story:#?}");
         assert!(story[2].contains("attempt 23 to t-3"), "{story:#?}");
@@ -292,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_violation_that_names_nothing_known_gets_the_last_events() {
-        let story = busy().tell("the cluster did not converge", &[]);
+        let story = busy().relevant_events("the cluster did not converge", &[]);
         assert_eq!(story.len(), 2 + SUBJECT_LINES);
         assert!(story.last().unwrap().contains("attempt 999 acknowledged"));
     }
@@ -303,7 +304,7 @@ mod tests {
             "   1.000000 producer-0 Send { session: Session(1), attempt: Attempt(5) }".to_owned(),
             "   1.000000 node-1     is dead".to_owned(),
         ];
-        let story = busy().tell("t-9", &notes);
+        let story = busy().relevant_events("t-9", &notes);
         assert_eq!(story.last().unwrap(), &notes[1]);
         assert!(!story.contains(&notes[0]));
     }

@@ -1,11 +1,11 @@
 //! Runs many seeds and summarizes them.
 
-use super::child::{self, Extras};
+use super::child::{self, ExtraOutputs};
 use super::cli::{Cli, Command, Regressions, Sweep, Workers};
 use super::outcome::{Outcome, WORK};
 use super::spec::{RunSpec, Shape};
+use super::stopwatch::Stopwatch;
 use super::verdict::Verdict;
-use super::wall::Stopwatch;
 use super::{pool, report};
 use clap::Parser;
 use serde::Serialize;
@@ -28,7 +28,7 @@ pub struct Totals {
     cpu_us: Option<u64>,
     pub faults: BTreeMap<String, u64>,
     pub work: BTreeMap<String, u64>,
-    pub slowest: Slowest,
+    pub slowest: SlowestRecovery,
     /// Number of failures by verdict.
     pub verdicts: BTreeMap<Verdict, u64>,
     /// Ordered by scenario and seed.
@@ -37,7 +37,7 @@ pub struct Totals {
 
 /// Slowest recovery after the last fault: simulated microseconds, and the seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Slowest {
+pub struct SlowestRecovery {
     /// Until every partition had a leader.
     pub leaders_us: (u64, u64),
     /// Until everything was in sync.
@@ -61,7 +61,7 @@ impl Default for Totals {
             cpu_us: Some(0),
             faults: FaultKind::ALL.iter().map(|kind| (kind.name().to_owned(), 0)).collect(),
             work: WORK.iter().map(|name| ((*name).to_owned(), 0)).collect(),
-            slowest: Slowest::default(),
+            slowest: SlowestRecovery::default(),
             verdicts: BTreeMap::new(),
             failures: Vec::new(),
         }
@@ -117,14 +117,14 @@ struct Summary<'a> {
     simulated_seconds: f64,
     wall_seconds: f64,
     simulated_seconds_per_second: Speed,
-    slowest_recovery: Slowest,
+    slowest_recovery: SlowestRecovery,
     faults: &'a BTreeMap<String, u64>,
     work: &'a BTreeMap<String, u64>,
-    failures: Vec<Failed<'a>>,
+    failures: Vec<FailedRun<'a>>,
 }
 
 #[derive(Serialize)]
-struct Failed<'a> {
+struct FailedRun<'a> {
     replay: String,
     #[serde(flatten)]
     outcome: &'a Outcome,
@@ -142,7 +142,7 @@ pub fn sweep(command: &Sweep) -> io::Result<Verdict> {
     };
     let totals = carry_out(specs(command), command.seeds.workers, is_enough);
     let took = watch.elapsed();
-    super::say(&report::sweep(&totals, took))?;
+    super::print_line(&report::sweep(&totals, took))?;
     if let Some(path) = &command.json {
         super::write_file(path, &summary(command, &totals, took)?)?;
     }
@@ -163,7 +163,7 @@ pub fn regressions(command: &Regressions) -> io::Result<Verdict> {
         return Err(io::Error::other(format!("{} names no run", command.file.display())));
     }
     let totals = carry_out(specs, command.workers, |_| false);
-    super::say(&report::sweep(&totals, watch.elapsed()))?;
+    super::print_line(&report::sweep(&totals, watch.elapsed()))?;
     Ok(totals.verdict())
 }
 
@@ -191,7 +191,7 @@ fn carry_out(specs: Vec<RunSpec>, workers: Workers, is_enough: impl Fn(&Totals) 
     pool::each(
         workers.jobs(),
         specs.into_iter(),
-        |spec| child::carry_out(&spec, &Extras::default(), deadline),
+        |spec| child::carry_out(&spec, &ExtraOutputs::default(), deadline),
         |outcome| {
             if outcome.verdict.is_failure() {
                 eprintln!("{}{}", clear(progress), report::headline(&outcome));
@@ -234,7 +234,7 @@ fn progress_line(totals: &Totals) -> String {
 }
 
 fn summary(command: &Sweep, totals: &Totals, took: Duration) -> io::Result<String> {
-    let failed = |outcome| Failed { replay: Outcome::command(outcome), outcome };
+    let failed = |outcome| FailedRun { replay: Outcome::command(outcome), outcome };
     let summary = Summary {
         commit: super::COMMIT,
         from: command.seeds.from,
@@ -258,7 +258,7 @@ fn keep_artifacts(directory: &Path, failures: &[Outcome], deadline: Duration) ->
     for outcome in failures {
         let scenario = outcome.spec.shape.scenario.as_ref().map_or(String::new(), |name| format!("{name}-"));
         let stem = format!("{scenario}{}", outcome.spec.seed);
-        let extras = Extras {
+        let extras = ExtraOutputs {
             full_hash: false,
             trace: Some(directory.join(format!("{stem}.trace"))),
             timeline: Some(directory.join(format!("{stem}.html"))),
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!((totals.work["acknowledged"], totals.work["unknown"]), (14, 4));
         assert_eq!(totals.speed(), Speed { per_wall: Some(20.0), per_cpu: Some(30.0) });
         assert_eq!(totals.verdict(), Verdict::Fine);
-        assert_eq!(totals.slowest, Slowest { leaders_us: (1_500_000, 2), whole_us: (4_000_000, 2) });
+        assert_eq!(totals.slowest, SlowestRecovery { leaders_us: (1_500_000, 2), whole_us: (4_000_000, 2) });
     }
 
     #[test]

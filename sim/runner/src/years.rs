@@ -1,13 +1,13 @@
 //! The command `years`: one walk of [`strandline_walks::years`], its report and its plot.
 
 use super::cli::Years;
+use super::stopwatch::{Stopwatch, cpu_time};
 use super::verdict::Verdict;
-use super::wall::{Stopwatch, cpu_time};
-use super::{COMMIT, say, write_file};
+use super::{COMMIT, print_line, write_file};
 use std::io;
 use strandline_walks::years::{self, Rule, Shape};
 
-/// Takes the walk, and prints its report.
+/// Runs the walk, and prints its report.
 ///
 /// # Errors
 /// There are more racks than nodes, or the output or the plot cannot be written.
@@ -19,7 +19,7 @@ pub fn walk(options: &Years) -> io::Result<Verdict> {
         )));
     }
     if let Some(path) = &options.plot {
-        // A wrong path should not show only after minutes.
+        // Reports a wrong path at once, and not after a walk of several minutes.
         write_file(path, "")?;
     }
     let shape = Shape {
@@ -33,16 +33,16 @@ pub fn walk(options: &Years) -> io::Result<Verdict> {
     let mut printed = Ok(());
     let report = years::walk(shape, &mut |episode| {
         if options.events && printed.is_ok() {
-            printed = say(&episode.to_string());
+            printed = print_line(&episode.to_string());
         }
     });
     printed?;
     if let Some(path) = &options.plot {
         write_file(path, &report.plot())?;
     }
-    say(&report.to_string())?;
+    print_line(&report.to_string())?;
     let seconds = cpu_time(std::process::id()).unwrap_or_else(|| stopwatch.elapsed()).as_secs_f64();
-    say(&format!("The walk took {seconds:.1} s of one core, with commit {COMMIT}."))?;
+    print_line(&format!("The walk took {seconds:.1} s of one core, with commit {COMMIT}."))?;
     Ok(verdict(report.worst_rule()))
 }
 

@@ -1,13 +1,13 @@
 //! Groups of [workers](crate::workload::applications::worker) replace the usual clients, while their topics grow and are
-//! created again. I42 judges.
+//! created again. I42 checks the run.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};
-use super::shell::{SETTLING, Shell, calmly, read_logs, run_calm, settle};
+use super::shell::{SETTLING, Shell, read_logs, retry_without_faults, run_calm, settle};
 use crate::harness::Harness;
 use crate::harness::controls::hosts;
 use crate::history::{Attempt, Tp};
-use crate::invariants::i28_backup::{Log, promises};
+use crate::invariants::i28_backup::{Log, guarantees};
 use crate::invariants::i42_applications::Applications;
 use crate::seeds::Seed;
 use crate::workload::Signal;
@@ -78,8 +78,8 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         running.map_or(Ok(()), |name| Err(format!("{name} still runs")))
     })?;
     let logs = write_last_records(harness, &oracle)?;
-    for (tp, promises) in promises(&harness.history) {
-        if let Some((offset, attempt)) = promises.first_missing(&logs[&tp]) {
+    for (tp, guarantees) in guarantees(&harness.history) {
+        if let Some((offset, attempt)) = guarantees.first_missing(&logs[&tp]) {
             oracle
                 .report(format!("{attempt:?} was acknowledged at offset {offset} of {tp}, and is not there"));
         }
@@ -108,7 +108,7 @@ fn write_last_records(
     oracle: &Applications,
 ) -> Result<BTreeMap<Tp, Log>, Failure> {
     let shell = Shell::open(harness, "importer");
-    calmly(harness, "a topic cannot be created", |harness| {
+    retry_without_faults(harness, "a topic cannot be created", |harness| {
         run_calm(harness, &shell, async |client| jobs::create_drafts(&client, 2).await)
     })?;
     harness.converge()?;
@@ -116,7 +116,7 @@ fn write_last_records(
     let recorder = harness.world.recorder().clone();
     let records: Vec<(Tp, Attempt)> =
         before.partitions.keys().map(|tp| (tp.clone(), recorder.new_attempt())).collect();
-    calmly(harness, "records cannot be sent", |harness| {
+    retry_without_faults(harness, "records cannot be sent", |harness| {
         let records = records.clone();
         run_calm(harness, &shell, async move |client| jobs::send_and_close(client, records).await)
     })?;

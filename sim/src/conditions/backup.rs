@@ -4,7 +4,7 @@
 //!
 //! With tiered topics, most backups leave out the uploaded records, and the restore reads the bucket too.
 
-use super::shell::{self, SETTLING, Shell, Terms, calmly, read_logs, run_calm, settle};
+use super::shell::{self, SETTLING, Shell, Terms, read_logs, retry_without_faults, run_calm, settle};
 use super::{Condition, backup_bucket};
 use crate::faults::FaultKind;
 use crate::faults::plan::{self, Scope};
@@ -12,7 +12,9 @@ use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::Tp;
 use crate::invariants::i19_liveness::converged;
-use crate::invariants::i28_backup::{Log, Original, States, broken, check_missing, promises};
+use crate::invariants::i28_backup::{
+    Log, MetadataStates, OriginalPartition, broken, check_missing, guarantees,
+};
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
 use crate::workload::tiers::SWITCHED;
@@ -45,13 +47,13 @@ pub(crate) struct Backup {
     pub(super) begun_us: u64,
     directory: MemoryDirectory,
     manifest: Manifest,
-    states: States,
+    states: MetadataStates,
     /// The bucket at the end of the backup, in a run with tiering.
     bucket: Option<SimBucket>,
 }
 
 impl Backup {
-    /// Whether it names no partition as missing.
+    /// Whether the backup lists no partition as missing.
     pub(super) fn is_whole(&self) -> bool {
         self.manifest.missing().next().is_none()
     }
@@ -73,8 +75,8 @@ impl Backup {
         self.manifest.topics.iter().any(|topic| *topic.name == *tp.topic && topic.id.is_some())
     }
 
-    /// The number of letters that the new cluster writes to this partition: for the open jobs that are dead, or
-    /// whose records are not in `logs`.
+    /// The number of dead letters that the new cluster writes to this partition. It writes one for each open job that
+    /// is dead, or whose record is not in `logs`.
     fn letters_owed(&self, tp: &Tp, logs: &BTreeMap<Tp, Log>) -> i64 {
         let queues =
             self.manifest.queues.iter().filter(|queue| tp.topic.strip_prefix("dlq.") == Some(&queue.group));
@@ -108,18 +110,18 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let mut rng = seed.fork("script").rng();
     let shell = Shell::open(harness, "backup");
     let mut backups = Vec::new();
-    let mut states = States::default();
+    let mut states = MetadataStates::default();
     let until_us = harness.world.now_us() + rng.random_range(15_000_000..50_000_000);
-    states.see(harness.world.views());
+    states.observe(harness.world.views());
     while harness.world.now_us() < until_us {
         if rng.random_bool(0.3) {
             let terms = Terms::draw(&mut rng);
             let number = rng.random_range(1..100);
             let command = async move |client| change_limits(client, number).await;
-            shell.run(harness, terms, |harness| states.see(harness.world.views()), command)?;
+            shell.run(harness, terms, |harness| states.observe(harness.world.views()), command)?;
         }
         harness.wait(Duration::from_millis(rng.random_range(0..8_000)), |harness| {
-            states.see(harness.world.views());
+            states.observe(harness.world.views());
             false
         })?;
         backups.extend(back_up(harness, &shell, Terms::draw(&mut rng), &mut states)?);
@@ -128,7 +130,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives the cluster a quota and a setting, which slow nobody down.
+/// Sets a quota and a setting that do not slow any client down.
 async fn change_limits(client: Client, number: u64) -> Result<(), Error> {
     let client_id = Some(QuotaName::Named(format!("importer-{}", number % 3)));
     let limits = [("producer_byte_rate".to_owned(), number << 20)].into();
@@ -142,7 +144,7 @@ pub(super) fn back_up(
     harness: &mut Harness<'_>,
     shell: &Shell,
     terms: Terms,
-    states: &mut States,
+    states: &mut MetadataStates,
 ) -> Result<Option<Backup>, Failure> {
     let begun_us = harness.world.now_us();
     let directory = MemoryDirectory::default();
@@ -157,7 +159,7 @@ pub(super) fn back_up(
     states.restart();
     let before = leaders_and_starts(harness);
     harness.world.trace().note("backup", format_args!("a backup begins: {terms:?}"));
-    let why = match shell.run(harness, terms, |harness| states.see(harness.world.views()), command)? {
+    let why = match shell.run(harness, terms, |harness| states.observe(harness.world.views()), command)? {
         Some(Ok(report)) => {
             let after = leaders_and_starts(harness);
             for (tp, why) in report.manifest.missing() {
@@ -254,9 +256,9 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 
 /// Takes a backup of all partitions from a cluster without faults.
 pub(crate) fn back_up_calmly(harness: &mut Harness<'_>, shell: &Shell) -> Result<Backup, Failure> {
-    let mut states = States::default();
-    states.see(harness.world.views());
-    calmly(harness, "no backup has all partitions", |harness| {
+    let mut states = MetadataStates::default();
+    states.observe(harness.world.views());
+    retry_without_faults(harness, "no backup has all partitions", |harness| {
         Ok(back_up(harness, shell, Terms::CALM, &mut states)?
             .filter(Backup::is_whole)
             .ok_or_else(String::new))
@@ -264,18 +266,24 @@ pub(crate) fn back_up_calmly(harness: &mut Harness<'_>, shell: &Shell) -> Result
 }
 
 /// The partitions of the first cluster.
-pub(crate) fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, Failure> {
+pub(crate) fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<OriginalPartition>, Failure> {
     let logs = read_logs(harness, shell)?;
-    let mut promises = promises(&harness.history);
+    let mut guarantees = guarantees(&harness.history);
     let topics = harness.plan.all_topics();
     let original = |(tp, log): (Tp, Log)| {
         // The end of tiering deletes the records that only the bucket has.
         if *tp.topic == *SWITCHED {
-            promises.entry(tp.clone()).or_default().allow_deletion(log.bounds.start);
+            guarantees.entry(tp.clone()).or_default().allow_deletion(log.bounds.start);
         }
         let settings = topics.iter().find(|topic| *topic.name == *tp.topic)?.settings;
         let doubtful = harness.world.doubtful(&tp).unwrap_or_default();
-        Some(Original { settings, promises: promises.remove(&tp).unwrap_or_default(), log, doubtful, tp })
+        Some(OriginalPartition {
+            settings,
+            guarantees: guarantees.remove(&tp).unwrap_or_default(),
+            log,
+            doubtful,
+            tp,
+        })
     };
     Ok(logs.into_iter().filter_map(original).collect())
 }
@@ -320,7 +328,7 @@ pub(super) fn restore(
     for round in 0..2 {
         // Without the deletion, the restore must either refuse or complete what is there.
         if round > 0 && rng.random_bool(0.5) {
-            calmly(harness, "the topics cannot be deleted", |harness| {
+            retry_without_faults(harness, "the topics cannot be deleted", |harness| {
                 run_calm(harness, shell, shell::delete_topics)
             })?;
         }
@@ -339,9 +347,11 @@ pub(super) fn restore(
             return Ok(());
         }
     }
-    calmly(harness, "no restore succeeds", |harness| match run_calm(harness, shell, shell::delete_topics)? {
-        Ok(()) => try_restore(harness, shell, backup, Terms::CALM),
-        failed => Ok(failed),
+    retry_without_faults(harness, "no restore succeeds", |harness| {
+        match run_calm(harness, shell, shell::delete_topics)? {
+            Ok(()) => try_restore(harness, shell, backup, Terms::CALM),
+            failed => Ok(failed),
+        }
     })
 }
 
@@ -387,7 +397,7 @@ pub(crate) fn compare(
     harness: &mut Harness<'_>,
     shell: &Shell,
     backup: &Backup,
-    originals: &[Original],
+    originals: &[OriginalPartition],
 ) -> Result<(), Failure> {
     let logs = read_logs(harness, shell)?;
     // The new cluster has its own administrator.
@@ -437,7 +447,7 @@ pub(crate) fn compare(
 }
 
 /// Compares the records of a partition that the backup names as missing, or that the new cluster may have cut since.
-fn compare_part(backup: &Backup, original: &Original, restored: &Log) -> Result<(), Failure> {
+fn compare_part(backup: &Backup, original: &OriginalPartition, restored: &Log) -> Result<(), Failure> {
     let Some(saved) = backup.saved(&original.tp) else { return Ok(()) };
     let mut log = restored.clone();
     log.records.retain(|offset, _| *offset < saved.end);

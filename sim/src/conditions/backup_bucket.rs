@@ -39,7 +39,7 @@ pub(super) fn log_start(bucket: &SimBucket, manifest: &Manifest, tp: &Tp) -> i64
     bucket.paths().iter().filter_map(start).max().map_or(0, |(_, start)| start.get())
 }
 
-/// Checks that some object has each offset which the backup has left out, and which has not expired.
+/// Checks that the bucket contains each offset that the backup has left out, unless it has expired.
 pub(super) fn check_complete(bucket: &SimBucket, manifest: &Manifest) -> Check {
     let entry = |path: &String| PartitionDir::of(path).and_then(|dir| Some((dir.tp, dir.parse(path)?)));
     let entries: Vec<_> = bucket.paths().iter().filter_map(entry).collect();

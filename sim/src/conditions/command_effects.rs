@@ -1,7 +1,7 @@
-//! The part of I26 that needs a cluster at rest: there a command has a known outcome, success has the effect that was
-//! asked for, and a refusal, a dry run or a query has none.
+//! The part of I26 that needs an idle cluster. There, every command has a known outcome. A successful command has the
+//! requested effect, and a refusal, a dry run or a query has no effect.
 
-use super::commanding::{LATE_EFFECTS, Operator};
+use super::command_runner::{LATE_EFFECTS, Operator};
 use crate::history::commands::{Command, Invocation};
 use crate::history::{Outcome, Tp};
 use crate::invariants::Violation;
@@ -16,7 +16,7 @@ const TRIES: usize = 3;
 /// Time in which a command that should have no effect could still show one.
 const WATCHED_FOR: Duration = Duration::from_millis(500);
 
-/// Gives a command to a cluster at rest, checks what follows, and brings the cluster to rest again.
+/// Sends a command to an idle cluster, checks its effect, and waits until the cluster is idle again.
 pub fn check_effect(operator: &mut Operator<'_, '_>, invocation: &Invocation) -> Result<(), Failure> {
     let command = &invocation.command;
     // The operator does not wait for the end of a removal, and a write may lack in-sync replicas.
@@ -111,7 +111,8 @@ fn has_effect(command: &Command, before: &ImageView, after: &ImageView, facts: &
         Command::AlterSetting { node, key, value } => {
             facts.contains_key(&format!("setting {key} of {:?}", node.map(BrokerId))) == value.is_some()
         }
-        // The effects of the others are not checked. Most have nothing to do at rest, or leave the choice to the cluster.
+        // The effects of the others are not checked. Most have nothing to do in an idle cluster, or leave the choice to
+        // the cluster.
         _ => true,
     }
 }

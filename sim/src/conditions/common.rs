@@ -15,50 +15,50 @@ pub fn draw_ms(rng: &mut StdRng, range: Range<u64>) -> Duration {
     Duration::from_millis(rng.random_range(range))
 }
 
-/// The way in which processes end.
+/// How a node's process is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum StopKind {
     Crash,
     PowerLoss(UnsyncedData),
     CleanStop,
 }
 
-impl Ending {
-    pub fn draw(rng: &mut StdRng) -> Ending {
+impl StopKind {
+    pub fn draw(rng: &mut StdRng) -> StopKind {
         match rng.random_range(0..6) {
-            0 | 1 => Ending::Crash,
-            2 => Ending::PowerLoss(UnsyncedData::Lost),
-            3 => Ending::PowerLoss(UnsyncedData::Random),
-            _ => Ending::CleanStop,
+            0 | 1 => StopKind::Crash,
+            2 => StopKind::PowerLoss(UnsyncedData::Lost),
+            3 => StopKind::PowerLoss(UnsyncedData::Random),
+            _ => StopKind::CleanStop,
         }
     }
 }
 
 /// Ends the processes of these nodes. They stay down until [`Harness::start`]. Returns whether all of them stopped
 /// cleanly.
-pub fn take_down(harness: &mut Harness<'_>, ids: &[u64], ending: Ending) -> Result<bool, Failure> {
+pub fn take_down(harness: &mut Harness<'_>, ids: &[u64], stop_kind: StopKind) -> Result<bool, Failure> {
     let is_up = |harness: &Harness<'_>, id: u64| harness.world.node(id).is_up();
     for &id in ids {
         harness.start_in(id, Duration::MAX);
-        if ending == Ending::CleanStop && is_up(harness, id) {
+        if stop_kind == StopKind::CleanStop && is_up(harness, id) {
             harness.world.stop(id);
         }
     }
-    let is_clean = ending == Ending::CleanStop
+    let is_clean = stop_kind == StopKind::CleanStop
         && harness.wait(STOPS_WITHIN, |harness| ids.iter().all(|id| !is_up(harness, *id)))?;
     for &id in ids {
-        match ending {
+        match stop_kind {
             // Another fault may have killed the node meanwhile, and set a time for its start.
             _ if !is_up(harness, id) => harness.start_in(id, Duration::MAX),
-            Ending::PowerLoss(unsynced) => harness.lose_power(id, unsynced),
-            Ending::Crash | Ending::CleanStop => harness.crash(id),
+            StopKind::PowerLoss(unsynced) => harness.lose_power(id, unsynced),
+            StopKind::Crash | StopKind::CleanStop => harness.crash(id),
         }
     }
     Ok(is_clean)
 }
 
-/// Runs `opening` on the cluster as it has formed, and lets the usual faults begin afterwards. A check of liveness
-/// needs such a calm. Returns the time at which the faults begin.
+/// Runs `opening` on the cluster as it has formed, and lets the usual faults begin afterwards. A liveness check needs
+/// such a period without faults. Returns the time at which the faults begin.
 pub fn before_faults(
     harness: &mut Harness<'_>,
     opening: impl FnOnce(&mut Harness<'_>) -> Result<(), Failure>,

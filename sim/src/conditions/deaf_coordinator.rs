@@ -1,8 +1,8 @@
-//! A group's coordinator hears nothing for longer than the sessions of its members: it is cut off or frozen, or all
-//! nodes are. When that ends, it must not take its own deafness for their silence (I60).
+//! A group's coordinator receives nothing for longer than the session timeout of its members, because it is cut off or
+//! frozen, or all nodes are. Afterwards it must not expel the members for the heartbeats that it has missed (I60).
 
 use super::common::{before_faults, draw_ms};
-use super::{Condition, bounded};
+use super::{Condition, latency_bounds};
 use crate::faults::links::FaultId;
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
@@ -65,8 +65,8 @@ impl Deafness {
 }
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    bounded::use_defaults(plan);
-    bounded::use_all_protocols(plan, seed);
+    latency_bounds::use_defaults(plan);
+    latency_bounds::use_all_protocols(plan, seed);
     plan.http = None;
     plan.members = plan.members.max(1);
 }
@@ -87,7 +87,8 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     harness.run_for(FAULTY)
 }
 
-/// Pauses all nodes, which hear their clients only some time after that. Returns whether a member was live.
+/// Pauses all nodes. The clients' messages reach them only some time after the pause. Returns whether a member was
+/// live.
 pub(crate) fn pause_without_clients(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let mut rng = harness.world.seed().fork("pause").rng();
     deafen(harness, Deafness::AllNodesPausedWithoutClients, &mut rng)

@@ -2,11 +2,11 @@
 //! recovering.md: `cluster recover` on the survivor with the newest metadata, which may have been away for a while, then
 //! `replace-node` for each lost node.
 //!
-//! No record may change, and only those may be missing that were written while the survivor was away. A partition that
-//! lacks some must show an unclean election.
+//! No record may change. Only records that were written while the survivor was away may be missing, and their partition
+//! must report an unclean election.
 
 use super::Condition;
-use super::shell::{SETTLING, Shell, Terms, calmly, read_logs, run_calm, settle};
+use super::shell::{SETTLING, Shell, Terms, read_logs, retry_without_faults, run_calm, settle};
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::history::Tp;
@@ -71,7 +71,9 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     }
     harness.world.dismiss_oracle()?;
     let shell = Shell::open(harness, "recovery");
-    calmly(harness, "no topic can be created", |harness| run_calm(harness, &shell, create_topic))?;
+    retry_without_faults(harness, "no topic can be created", |harness| {
+        run_calm(harness, &shell, create_topic)
+    })?;
     write(harness, &shell)?;
     settle(harness)?;
     let kept = read_logs(harness, &shell)?;
@@ -84,7 +86,7 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let epochs = harness.agreed();
 
     lose_and_recover(harness, &lost, rng)?;
-    // With too few replicas in sync, the first command asks for the second and waits for it.
+    // With too few replicas in sync, the first replacement waits until the second one is requested.
     harness.commands.submit(AdminCommand::ReplaceLostNode { node: lost[1] });
     for &node in &lost {
         harness.run_for(Duration::from_millis(rng.random_range(0..3_000)))?;
@@ -112,7 +114,7 @@ async fn create_topic(client: Client) -> Result<(), Error> {
 
 /// Writes a record to each partition of [`TOPIC`].
 fn write(harness: &mut Harness<'_>, shell: &Shell) -> Result<(), Failure> {
-    calmly(harness, "records cannot be written", |harness| {
+    retry_without_faults(harness, "records cannot be written", |harness| {
         let value = format!("written at {} µs", harness.world.now_us());
         run_calm(harness, shell, async move |client: Client| {
             let producer = client.producer().delivery_timeout(Terms::CALM.patience).build()?;

@@ -1,10 +1,10 @@
 //! The preferred leader of a partition starts without its segment files, and needs many seconds to copy them again.
-//! Meanwhile it is no spare for another node (I57), and the cluster is not healthy (I59).
+//! Meanwhile it cannot stand in for another node (I57), and the cluster is not healthy (I59).
 
 use super::Condition;
-use super::audited;
-use super::common::{Ending, draw_ms, take_down};
-use crate::copies::survey;
+use super::common::{StopKind, draw_ms, take_down};
+use super::health_reports;
+use crate::copies::scan;
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::harness::controls::host;
@@ -22,7 +22,7 @@ pub const LOST_SEGMENTS: Condition = Condition {
     name: "lost-segments",
     about: "a replica starts without its segment files, and does not count as whole until it has copied them",
     setup,
-    script: |harness, seed| audited::explore(harness, seed, opening),
+    script: |harness, seed| health_reports::explore(harness, seed, opening),
     ..Condition::NONE
 };
 
@@ -33,7 +33,7 @@ const SLOW_FOR: Duration = Duration::from_secs(12);
 const STEP_WITHIN: Duration = Duration::from_secs(30);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    audited::use_light_load(plan, seed);
+    health_reports::use_light_load(plan, seed);
     plan.nodes = plan.nodes.min(4);
     plan.topics[0].settings.partitions = 2;
     set(&mut plan.topics[0], "segment.bytes", "4096");
@@ -49,8 +49,8 @@ pub(crate) fn opening(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(),
     let id = replicas[0];
     harness.require(STEP_WITHIN, "enough segments", |harness| segments(harness, id).len() >= SEGMENTS)?;
     // After a crash, the journal has some of the records.
-    let ending = if rng.random_bool(0.75) { Ending::CleanStop } else { Ending::Crash };
-    take_down(harness, &[id], ending)?;
+    let stop_kind = if rng.random_bool(0.75) { StopKind::CleanStop } else { StopKind::Crash };
+    take_down(harness, &[id], stop_kind)?;
     let lost = segments(harness, id);
     let details = format!("{}: all {} segments are deleted", host(id), lost.len());
     harness.injector.record_condition(&harness.world, FaultKind::BitRot, &details);
@@ -66,12 +66,12 @@ pub(crate) fn opening(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(),
     })?;
     let slow = harness.slow_reads(id, draw_ms(rng, 300..500));
     harness.run_for(SLOW_FOR)?;
-    audited::stop_if_allowed(harness, replicas[rng.random_range(1..replicas.len())], rng)?;
+    health_reports::stop_if_allowed(harness, replicas[rng.random_range(1..replicas.len())], rng)?;
     harness.repair(slow);
     harness.await_repairs()
 }
 
 fn segments(harness: &Harness<'_>, id: u64) -> Vec<PathBuf> {
     let files = harness.world.node(id).machine().disk.files();
-    files.into_iter().map(|(path, _)| path).filter(|path| survey::log_of(path).is_some()).collect()
+    files.into_iter().map(|(path, _)| path).filter(|path| scan::log_of(path).is_some()).collect()
 }

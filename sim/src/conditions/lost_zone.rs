@@ -1,9 +1,9 @@
-//! Three to nine nodes stand in zones, and one zone fails and returns. Where the zones allow it, the cluster must bear
-//! that, before and afterwards (I19). Otherwise the doctor and `can-stop` must say so (I57, I58).
+//! Three to nine nodes stand in zones, and one zone fails and returns. Where the zones allow it, the cluster must
+//! tolerate that, before and afterwards (I19). Otherwise the doctor and `can-stop` must say so (I57, I58).
 
 use super::Condition;
-use super::audited::{self, DIAGNOSED_WITHIN, HEALTHY_WITHIN};
-use super::common::{Ending, take_down};
+use super::common::{StopKind, take_down};
+use super::health_reports::{self, DIAGNOSED_WITHIN, HEALTHY_WITHIN};
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::invariants::i57_safe_stop::racks;
@@ -22,7 +22,7 @@ pub const LOST_ZONE: Condition = Condition {
     name: "lost-zone",
     about: "up to nine nodes stand in zones; one zone fails, and writes go on if `can-stop` has agreed",
     setup,
-    script: |harness, seed| audited::explore(harness, seed, opening),
+    script: |harness, seed| health_reports::explore(harness, seed, opening),
     ..Condition::NONE
 };
 
@@ -43,7 +43,7 @@ const LAYOUTS: [&[u64]; 9] = [
 ];
 /// Time in which the cluster spreads its voters and replicas over the zones.
 const SPREAD_WITHIN: Duration = Duration::from_secs(60);
-/// Duration of a failure that the cluster cannot bear. It is long enough for I59.
+/// Duration of a failure that the cluster cannot tolerate. It is long enough for I59.
 const OUTAGE: Duration = Duration::from_secs(8);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
@@ -59,7 +59,7 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 }
 
 pub(crate) fn use_zones(plan: &mut RunPlan, seed: Seed, layout: &[u64]) {
-    audited::use_light_load(plan, seed);
+    health_reports::use_light_load(plan, seed);
     plan.nodes = layout.len();
     plan.zones = layout.to_vec();
 }
@@ -104,12 +104,12 @@ fn switch_off(
     rng: &mut StdRng,
 ) -> Result<(), Failure> {
     let stopped_us = harness.world.now_us();
-    take_down(harness, zone, Ending::draw(rng))?;
+    take_down(harness, zone, StopKind::draw(rng))?;
     if is_allowed {
         harness.writes_go_on(stopped_us)?;
         harness.await_complete_findings(DIAGNOSED_WITHIN)?;
         let further = *harness.world.views().keys().choose(rng).expect("other zones run");
-        audited::stop_if_allowed(harness, further, rng)?;
+        health_reports::stop_if_allowed(harness, further, rng)?;
     } else {
         harness.run_for(OUTAGE)?;
     }
@@ -128,7 +128,7 @@ fn await_spread(harness: &mut Harness<'_>) -> Result<(), Failure> {
             return Err(format!("{tp} is moving"));
         }
         match rack_risks(views).first().filter(|_| racks(views).len() >= 3) {
-            Some(risk) => Err(format!("without {}, {}", risk.rack, risk.harm)),
+            Some(risk) => Err(format!("without {}, {}", risk.rack, risk.outage)),
             None => Ok(()),
         }
     })

@@ -1,10 +1,10 @@
 //! A node joins or restarts without the Kafka listener that all others have. The others must serve its clients, and the
-//! doctor must name the listener (I58). While a client is not served, the cluster must not call itself healthy (I56, I59).
-//! Then the operator corrects the configuration.
+//! doctor must name the listener (I58). While a client is not served, the cluster must not report itself healthy (I56,
+//! I59). Then the operator corrects the configuration.
 
 use super::Condition;
-use super::audited::{self, DIAGNOSED_WITHIN, HEALTHY_WITHIN};
-use super::common::{Ending, take_down};
+use super::common::{StopKind, take_down};
+use super::health_reports::{self, DIAGNOSED_WITHIN, HEALTHY_WITHIN};
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::harness::controls::host;
@@ -18,36 +18,40 @@ pub const MISSING_LISTENER: Condition = Condition {
     name: "missing-listener",
     about: "a node joins or restarts without a Kafka listener, and the others serve its clients",
     setup: |plan, seed| {
-        audited::use_light_load(plan, seed);
+        health_reports::use_light_load(plan, seed);
         plan.nodes = plan.nodes.min(4);
     },
-    script: |harness, seed| audited::explore(harness, seed, opening),
+    script: |harness, seed| health_reports::explore(harness, seed, opening),
     ..Condition::NONE
 };
 
 /// Time until the operator asks the doctor. It is long enough for a start, and then for I59.
 const UNNOTICED_FOR: Duration = Duration::from_secs(12);
 
-/// The way in which a node comes to run without the listener.
+/// When the node starts without the listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mistake {
+pub(crate) enum Misconfiguration {
     Join,
     Restart,
 }
 
 fn opening(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
-    let mistake = [Mistake::Join, Mistake::Restart][rng.random_range(0..2)];
-    make_and_correct(harness, mistake, rng)
+    let misconfiguration = [Misconfiguration::Join, Misconfiguration::Restart][rng.random_range(0..2)];
+    make_and_correct(harness, misconfiguration, rng)
 }
 
 pub(crate) fn make_and_correct(
     harness: &mut Harness<'_>,
-    mistake: Mistake,
+    misconfiguration: Misconfiguration,
     rng: &mut StdRng,
 ) -> Result<(), Failure> {
     let members = harness.world.node_ids().len() as u64;
-    let id = if mistake == Mistake::Restart { rng.random_range(1..=members) } else { members + 1 };
-    if mistake == Mistake::Restart {
+    let id = if misconfiguration == Misconfiguration::Restart {
+        rng.random_range(1..=members)
+    } else {
+        members + 1
+    };
+    if misconfiguration == Misconfiguration::Restart {
         restart(harness, id, None)?;
     } else {
         let mut config = harness.plan.joining(id);
@@ -58,7 +62,7 @@ pub(crate) fn make_and_correct(
     harness.run_for(UNNOTICED_FOR)?;
     harness.await_complete_findings(DIAGNOSED_WITHIN)?;
     let has_only_replica = harness.agreed().partitions.values().any(|partition| partition.replicas == [id]);
-    if mistake == Mistake::Join || !has_only_replica {
+    if misconfiguration == Misconfiguration::Join || !has_only_replica {
         harness.await_health(HEALTHY_WITHIN)?;
     }
     restart(harness, id, Some(KAFKA_PORT))?;
@@ -72,7 +76,7 @@ pub(crate) fn make_and_correct(
 }
 
 fn restart(harness: &mut Harness<'_>, id: u64, kafka_port: Option<u16>) -> Result<(), Failure> {
-    take_down(harness, &[id], Ending::CleanStop)?;
+    take_down(harness, &[id], StopKind::CleanStop)?;
     harness.world.configure(id, |config| {
         config.listen_kafka = kafka_port.map(|port| HostPort::new("0.0.0.0", port));
         config.advertise_kafka = kafka_port.map(|port| HostPort::new(host(id), port));

@@ -1,7 +1,7 @@
 //! Machines boot before a volume is attached, so their nodes start with an empty directory in its place. The volume
 //! is back at a later start.
 //!
-//! A node must refuse such a start. The invariants show the rest: no record is lost (I1), and no replica counts as
+//! A node must refuse such a start. The invariants check the rest: no record is lost (I1), and no replica counts as
 //! damaged (I17).
 
 use super::Condition;
@@ -77,7 +77,7 @@ fn boot_without(
         for (id, mount_point) in
             booting.extract_if(.., |(id, _)| !harness.world.node(*id).is_up()).collect::<Vec<_>>()
         {
-            // A node that has just got an empty disk has nothing to miss.
+            // A node whose disk was just wiped has no files that could be missing.
             if harness.world.node(id).machine().disk.exists(Path::new("/data/checkpoint")).is_ok_and(|is| is)
             {
                 let volume = harness.injector.unmount(&harness.world, id, mount_point);

@@ -1,20 +1,20 @@
-//! Conditions: circumstances that last and need several steps to come about, such as a missing volume or an
-//! operator at work. An exploration draws up to two. Its usual faults happen at the same time, and the
-//! oracle is the same.
+//! Conditions: lasting situations that take several steps to set up, such as a missing volume or an operator at work.
+//! An exploration, which is a run with random faults, draws up to two conditions. Its usual faults happen at the same
+//! time, and the oracle is the same.
 //!
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
 //! clients that the seed drew, and draws its own targets and times.
 
 mod applications;
-pub(crate) mod audited;
 pub(crate) mod backup;
 mod backup_bucket;
-pub(crate) mod bounded;
 pub(crate) mod command_effects;
-pub(crate) mod commanding;
+pub(crate) mod command_runner;
 pub(crate) mod common;
 pub(crate) mod deaf_coordinator;
 pub(crate) mod deaf_node;
+pub(crate) mod health_reports;
+pub(crate) mod latency_bounds;
 mod linked;
 mod lost_majority;
 pub(crate) mod lost_segments;
@@ -66,15 +66,15 @@ pub struct Condition {
     pub about: &'static str,
     /// Adapts the drawn plan before the cluster forms.
     pub setup: fn(&mut RunPlan, Seed),
-    /// Runs from the start of the phase with faults, which lasts at least until it returns. It ends
-    /// everything that it has begun, unless [`Harness::heal`] does.
+    /// Runs from the start of the phase with faults, which lasts at least until it returns. It must end every fault
+    /// that it has begun, except those that [`Harness::heal`] ends.
     pub script: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
     /// Further checks, once the cluster has recovered and the usual clients have ended.
     pub check: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
 }
 
 impl Condition {
-    /// Does nothing. Conditions take from it the steps that they do not need.
+    /// Does nothing. It provides the defaults for the steps that a condition does not need.
     pub const NONE: Condition =
         Condition { name: "", about: "", setup: |_, _| {}, script: |_, _| Ok(()), check: |_, _| Ok(()) };
 
@@ -92,7 +92,7 @@ impl Condition {
     }
 }
 
-/// All conditions, each with its weight. The two of a pair take each step in this order.
+/// All conditions, each with its weight. Two conditions of one run execute each step in this order.
 pub const ALL: &[(usize, Condition)] = &[
     (4, tiering::TIERING),
     (4, queues::QUEUES),
@@ -130,7 +130,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (3, backup::BACKUP),
 ];
 
-/// The conditions that can share a run. The others need a calm cluster at first, or their own clients.
+/// The conditions that can share a run. The others need a cluster without faults at first, or their own clients.
 const PARTNERS: &[(&str, &[&str])] = &[
     ("tiering", &["queues", "backup", "missing-volume", "older-copy", "unreadable"]),
     ("tiering", &["migration", "mirror", "migrated-application", "mirrored-application"]),

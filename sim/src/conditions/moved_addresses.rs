@@ -1,10 +1,10 @@
-//! Nodes restart at other addresses, often at each other's, and their names follow seconds later: each host has its own
-//! cache. Connections that are opened meanwhile reach the wrong node, or none. Soon after the names are right, the cluster
-//! must be healthy (I19) and serve its running clients (I56).
+//! Nodes restart at other addresses, often at each other's, and their DNS names follow seconds later, because each host
+//! has its own cache. Connections that are opened meanwhile reach the wrong node, or none. Soon after the names are
+//! right, the cluster must be healthy (I19) and serve its running clients (I56).
 
 use super::Condition;
-use super::audited::{self, FAULTY};
-use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
+use super::health_reports::{self, FAULTY};
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
@@ -20,7 +20,7 @@ pub const MOVED_ADDRESSES: Condition = Condition {
     name: "moved-addresses",
     about: "nodes restart at new addresses or at each other's, and their names follow seconds later",
     setup: |plan, seed| {
-        audited::use_light_load(plan, seed);
+        health_reports::use_light_load(plan, seed);
         plan.nodes = plan.nodes.min(5);
     },
     script,
@@ -31,7 +31,7 @@ pub const MOVED_ADDRESSES: Condition = Condition {
 const HEALTHY_WITHIN: Duration = Duration::from_secs(15);
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
-    before_faults(harness, |harness| audited::open(harness, seed, opening))?;
+    before_faults(harness, |harness| health_reports::open(harness, seed, opening))?;
     let mut rng = seed.fork("among faults").rng();
     harness.run_for(draw_ms(&mut rng, 0..3_000))?;
     let count = rng.random_range(1..=3);
@@ -59,7 +59,7 @@ fn move_nodes(harness: &mut Harness<'_>, count: usize, rng: &mut StdRng) -> Resu
     let mut moved = harness.world.node_ids();
     moved.shuffle(rng);
     moved.truncate(count);
-    take_down(harness, &moved, Ending::draw(rng))?;
+    take_down(harness, &moved, StopKind::draw(rng))?;
     let names = hosts(moved.iter().copied());
     let fault = harness.record_lasting(FaultKind::DeafNode, &format!("{}, stale names", names.join(" ")));
     let mut resolvers = Vec::from_iter(harness.world.client_names().iter().map(|name| name.to_string()));

@@ -1,5 +1,6 @@
-//! Neighbours flood, stall or misbehave on the nodes that the usual clients use. These are the bystanders, and must be
-//! served within a bound all the time (I62). Then the neighbours and their topics go, and the usual faults begin.
+//! Noisy neighbours: clients that flood, stall or misbehave on the nodes that the usual clients use. The usual clients
+//! are the *bystanders*, and must be served within a bound all the time (I62). Then the neighbours and their topics are
+//! removed, and the usual faults begin.
 //!
 //! ```text
 //!   leader      leads the bystanders' partition, and the topics of the neighbours
@@ -16,7 +17,7 @@
 //! Not covered: no neighbour uses HTTP, and the stalled reader and the churn use only Kafka's protocol.
 
 use super::common::before_faults;
-use super::{Condition, bounded};
+use super::{Condition, latency_bounds};
 use crate::faults::links::FaultId;
 use crate::harness::Harness;
 use crate::harness::controls::host;
@@ -28,7 +29,7 @@ use crate::scenarios::common::{first_partition, no_auto_rebalance, not_provoked,
 use crate::seeds::Seed;
 use crate::workload::Signal;
 use crate::workload::admin::AdminCommand;
-use crate::workload::neighbours::{BulkWriter, Newcomer, Requests, producer_churn, stalled_reader};
+use crate::workload::neighbours::{BulkWriter, Newcomer, RequestKind, producer_churn, stalled_reader};
 use crate::workload::produce::{ProducerPlan, TopicKind, produce};
 use crate::world::{Failure, software};
 use rand::RngExt;
@@ -70,11 +71,11 @@ const REQUESTS_TOPIC: &str = "requests";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Neighbour {
     /// Writes several times the leader's budget with `acks=all`, to a topic whose only follower freezes.
-    StalledBackfill(Requests),
+    StalledBackfill(RequestKind),
     /// Outruns the slow disk of the bystanders' leader with `acks=0`.
-    FloodOfLeader(Requests),
+    FloodOfLeader(RequestKind),
     /// Outruns the slow disks of both followers with `acks=0`.
-    FloodOfFollowers(Requests),
+    FloodOfFollowers(RequestKind),
     /// Makes a new producer for each request.
     ProducerChurn,
     /// Fetches many times the leader's budget, and reads no response.
@@ -86,19 +87,19 @@ impl Neighbour {
         matches!(self, Neighbour::FloodOfLeader(_) | Neighbour::FloodOfFollowers(_))
     }
 
-    /// Number of partitions of its topics. Bulk for few logs is synced in their segments, where other writes pass it. So a
-    /// flood of small requests spreads them over more logs, and fills the journal.
+    /// Number of partitions of its topics. Bulk writes to a few logs are synced in their segments, and other writes
+    /// overtake them. So a flood of small requests spreads them over more logs, and fills the journal.
     fn partitions(self) -> i32 {
         match self {
-            Neighbour::FloodOfLeader(Requests::SmallKafka)
-            | Neighbour::FloodOfFollowers(Requests::SmallKafka) => 8,
+            Neighbour::FloodOfLeader(RequestKind::SmallKafka)
+            | Neighbour::FloodOfFollowers(RequestKind::SmallKafka) => 8,
             _ => 1,
         }
     }
 }
 
-pub(crate) fn draw_requests(rng: &mut StdRng) -> Requests {
-    *Requests::ALL.choose(rng).expect("it is not empty")
+pub(crate) fn draw_requests(rng: &mut StdRng) -> RequestKind {
+    *RequestKind::ALL.choose(rng).expect("it is not empty")
 }
 
 /// Draws one or two neighbours.
@@ -119,7 +120,7 @@ fn draw_neighbours(rng: &mut StdRng) -> Vec<Neighbour> {
 /// Plans four nodes with small budgets, and one partition with bystanders of the SDK and of Kafka's protocol.
 pub fn setup(plan: &mut RunPlan) {
     small_cluster(plan, 4, 1);
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     set(&mut plan.topics[0], "segment.bytes", "1048576");
     plan.kafka_invalid_producers(0);
     let kafka = plan.kafka.as_mut().expect("it was just added");
@@ -127,7 +128,7 @@ pub fn setup(plan: &mut RunPlan) {
     kafka.sticky_producers = true;
     kafka.members = 0;
     plan.overrides.node = |config| {
-        bounded::use_default_limits(config);
+        latency_bounds::use_default_limits(config);
         no_auto_rebalance(config);
         // The bystanders must share the flooded nodes, so the cluster must not move them away.
         config.node_slow = Duration::ZERO;
@@ -150,29 +151,29 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 /// A bystander has waited too long, or a neighbour has had no effect.
 pub fn run_beside(harness: &mut Harness<'_>, neighbours: &[Neighbour]) -> Result<(), Failure> {
     harness.world.trace().note("run", format_args!("neighbours: {neighbours:?}"));
-    let mut scene = Scene::arrange(harness)?;
+    let mut arrangement = Arrangement::arrange(harness)?;
     for neighbour in neighbours {
-        scene.prepare(harness, *neighbour)?;
+        arrangement.prepare(harness, *neighbour)?;
     }
-    let newcomer = scene.add_bystanders(harness);
+    let newcomer = arrangement.add_bystanders(harness);
     harness.run_for(WARM_UP)?;
 
     let since_us = harness.world.now_us();
     for neighbour in neighbours {
-        scene.start(harness, *neighbour);
+        arrangement.start(harness, *neighbour);
     }
     if neighbours.contains(&Neighbour::ProducerChurn) {
         harness.wait(CHURN_MAX, |harness| harness.world.client_has_returned("churn"))?;
     }
     harness.run_for(CHECKED_FOR)?;
     check_bystanders(harness, neighbours, &newcomer, since_us)?;
-    if harness.leader_of(&first_partition()) != Some(scene.leader) {
+    if harness.leader_of(&first_partition()) != Some(arrangement.leader) {
         return Err(not_provoked("the bystanders' partition has moved away from the neighbours"));
     }
     for neighbour in neighbours {
-        scene.require_effect(harness, *neighbour)?;
+        arrangement.require_effect(harness, *neighbour)?;
     }
-    scene.clear(harness)
+    arrangement.clear(harness)
 }
 
 fn check_bystanders(
@@ -199,8 +200,8 @@ fn check_bystanders(
     })
 }
 
-/// The roles of the nodes, and everything that must be undone when the neighbours go.
-struct Scene {
+/// The roles of the nodes, and everything that must be undone when the neighbours are removed.
+struct Arrangement {
     leader: u64,
     followers: [u64; 2],
     outsider: u64,
@@ -209,16 +210,16 @@ struct Scene {
     faults: Vec<FaultId>,
 }
 
-impl Scene {
+impl Arrangement {
     /// Draws the roles, and moves the bystanders' partition to its nodes.
-    fn arrange(harness: &mut Harness<'_>) -> Result<Scene, Failure> {
+    fn arrange(harness: &mut Harness<'_>) -> Result<Arrangement, Failure> {
         let mut nodes = harness.world.node_ids();
         nodes.shuffle(&mut harness.world.seed().fork("roles").rng());
         let needed = [harness.controller(), harness.coordinator(&harness.agreed(), GROUP)];
         let spare = nodes.iter().position(|id| !needed.contains(&Some(*id)));
         let outsider = nodes.remove(spare.expect("there are four nodes"));
         place(harness, &first_partition(), &nodes)?;
-        let mut scene = Scene {
+        let mut arrangement = Arrangement {
             leader: nodes[0],
             followers: [nodes[1], nodes[2]],
             outsider,
@@ -226,8 +227,8 @@ impl Scene {
             topics: Vec::new(),
             faults: Vec::new(),
         };
-        scene.create_topic(harness, REQUESTS_TOPIC, 1, &[scene.leader])?;
-        Ok(scene)
+        arrangement.create_topic(harness, REQUESTS_TOPIC, 1, &[arrangement.leader])?;
+        Ok(arrangement)
     }
 
     /// Creates a topic whose partitions are all on these nodes, and need all of them.
@@ -272,7 +273,7 @@ impl Scene {
             topic: ARCHIVE_TOPIC.to_owned(),
             partitions: 1,
             acks: strandline_client::Acks::Leader,
-            requests: Requests::SmallKafka,
+            requests: RequestKind::SmallKafka,
             connections: 1,
             bytes_per_connection: 2 * BUDGET_BYTES,
         };
@@ -359,7 +360,7 @@ impl Scene {
         }
     }
 
-    /// Checks that the node has taken a neighbour's writes, so that the bystanders did have a neighbour.
+    /// Checks that the node has accepted a neighbour's writes. Otherwise the run has tested nothing.
     fn require_effect(&self, harness: &Harness<'_>, neighbour: Neighbour) -> Result<(), Failure> {
         let has_effect = match neighbour {
             Neighbour::StalledBackfill(_) => {

@@ -3,8 +3,8 @@
 //!
 //! The usual faults happen before and after, but not from the loss of the disk until the node is back. That avoids a
 //! known limitation (recovering.md): a copy that reaches no node with newer metadata for seconds may help to elect a
-//! leader without committed entries. So one voter that has run without a break always answers the copy, and the metadata
-//! has always changed since.
+//! leader without committed entries. So one voter that has run without a break always responds to the restored node,
+//! and the metadata has always changed since the copy was taken.
 
 use super::Condition;
 use crate::faults::FaultKind;
@@ -32,7 +32,7 @@ pub const OLDER_COPY: Condition = Condition {
 const HEARTBEATS: Duration = Duration::from_secs(2);
 
 /// A copy of a node's disk.
-struct Snapshot {
+struct DiskSnapshot {
     node: u64,
     disk: SimDisk,
     /// Its Raft log ends at this index at the latest.
@@ -72,7 +72,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 }
 
 /// Copies the disk of the metadata leader or of any node. `None` if that node did not run for a long time.
-fn take_snapshot(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<Option<Snapshot>, Failure> {
+fn take_snapshot(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<Option<DiskSnapshot>, Failure> {
     let any = *harness.world.node_ids().choose(rng).expect("there are nodes");
     let node = harness.controller().filter(|_| rng.random_bool(0.4)).unwrap_or(any);
     let raft = |harness: &Harness<'_>| harness.world.views().get(&node).map(|view| view.raft);
@@ -97,7 +97,7 @@ fn take_snapshot(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<Option<S
     harness.world.trace().note(&host(node), format_args!("its disk is copied"));
     // A process that was killed has not shown the entries of its last step, but their leader has.
     let last_index = harness.world.views().values().map(|view| view.raft.last).fold(seen.last, u64::max) + 2;
-    Ok(Some(Snapshot { node, disk, last_index, voters: seen.voters, wipes: wipes(harness, node) }))
+    Ok(Some(DiskSnapshot { node, disk, last_index, voters: seen.voters, wipes: wipes(harness, node) }))
 }
 
 fn wipes(harness: &Harness<'_>, node: u64) -> u64 {
@@ -105,7 +105,7 @@ fn wipes(harness: &Harness<'_>, node: u64) -> u64 {
 }
 
 /// Changes the metadata until the node has committed more than its copy holds.
-fn outdate(harness: &mut Harness<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
+fn outdate(harness: &mut Harness<'_>, snapshot: &DiskSnapshot) -> Result<(), Failure> {
     let topic = &harness.plan.topics[0];
     let change = AdminCommand::AlterTopic { name: topic.name.clone(), set: topic.configs.clone() };
     harness.until(Duration::from_secs(60), "the metadata did not change", |harness| {
@@ -121,7 +121,7 @@ fn outdate(harness: &mut Harness<'_>, snapshot: &Snapshot) -> Result<(), Failure
 }
 
 /// Replaces the node's disk by the copy, starts the node, and waits until it is in sync.
-fn restore(harness: &mut Harness<'_>, snapshot: &Snapshot, rng: &mut StdRng) -> Result<(), Failure> {
+fn restore(harness: &mut Harness<'_>, snapshot: &DiskSnapshot, rng: &mut StdRng) -> Result<(), Failure> {
     let node = snapshot.node;
     let voters = snapshot.voters & harness.world.views()[&node].raft.voters;
     let others: Vec<u64> = harness.world.node_ids().into_iter().filter(|id| *id != node).collect();
@@ -135,7 +135,7 @@ fn restore(harness: &mut Harness<'_>, snapshot: &Snapshot, rng: &mut StdRng) -> 
 
     let mut cuts = Vec::new();
     if rng.random_bool(0.5) {
-        // Nobody has missed the node yet.
+        // No other node has noticed its absence yet.
         harness.run_for(Duration::from_millis(rng.random_range(0..2_000)))?;
     } else {
         // Other nodes fail only when it has left every ISR, so that no partition depends on the lost disk.

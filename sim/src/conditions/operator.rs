@@ -8,7 +8,7 @@
 
 use super::Condition;
 use super::command_effects::check_effect;
-use super::commanding::{Interruption, LATE_EFFECTS, Operator};
+use super::command_runner::{Interruption, LATE_EFFECTS, Operator};
 use crate::harness::Harness;
 use crate::history::commands::{Command, Invocation, Query, TopicSpec};
 use crate::history::{Outcome, Tp};
@@ -38,7 +38,7 @@ pub const OPERATOR: Condition = Condition {
     ..Condition::NONE
 };
 
-/// Gives each topic a minimum of its own. Otherwise commands could leave it a single replica.
+/// Gives each topic its own `min.insync.replicas`. Otherwise commands could leave it a single replica.
 fn setup(plan: &mut RunPlan, _: Seed) {
     for topic in plan.topics.iter_mut().filter(|topic| topic.configs.iter().all(|(key, _)| key != MIN_INSYNC))
     {
@@ -144,8 +144,8 @@ fn move_beside_absent_node(operator: &mut Operator<'_, '_>, rng: &mut StdRng) ->
     let wide = new_topic(operator, rng.random_range(14..=24), count);
     let reassign =
         |to| Command::Reassign { topic: wide.topic.clone(), partitions: (0..wide.partitions).collect(), to };
-    operator.insist(Command::CreateTopic(wide.clone()))?;
-    operator.insist(reassign(holders.clone()))?;
+    operator.retry_until_success(Command::CreateTopic(wide.clone()))?;
+    operator.retry_until_success(reassign(holders.clone()))?;
     operator.settle(Duration::ZERO)?;
 
     let absent = pick(&holders, rng);
@@ -153,10 +153,10 @@ fn move_beside_absent_node(operator: &mut Operator<'_, '_>, rng: &mut StdRng) ->
     operator.wait_until_fenced(absent)?;
     let reordered = count > 1 && rng.random_bool(0.7);
     let to = if reordered { holders.into_iter().rev().collect() } else { some_nodes(operator, count, rng) };
-    operator.insist(reassign(to))?;
+    operator.retry_until_success(reassign(to))?;
     let other = new_topic(operator, 2, 1);
-    operator.insist(Command::CreateTopic(other.clone()))?;
-    operator.insist(Command::SetReplication { topic: other.topic, replicas: 2 })?;
+    operator.retry_until_success(Command::CreateTopic(other.clone()))?;
+    operator.retry_until_success(Command::SetReplication { topic: other.topic, replicas: 2 })?;
     operator.until(&format!("with node {absent} down, the other moves did not end"), |operator| {
         operator.clean_up()?;
         Ok(moves_ended(&operator.image))

@@ -1,5 +1,5 @@
 //! All disks have the same limited bandwidth, and consumers read the old records of one partition again and again. So
-//! whichever node leads it is slow. The cluster must stop passing that load around (I61). Then the usual faults meet it.
+//! whichever node leads it is slow. The cluster must stop passing that load around (I61). Then the usual faults begin.
 
 use super::common::before_faults;
 use super::{Condition, latency_bounds};
@@ -27,7 +27,7 @@ const READERS: u64 = 3;
 const FETCH_BYTES: u32 = 16 << 10;
 /// Time after the warm-up in which the producers push that part out of the nodes' memory.
 const FILLING: Duration = Duration::from_secs(3);
-/// Long enough for a mark to go to another node and come back.
+/// Long enough for the slow mark to move to another node and back.
 const LOADED: Duration = Duration::from_secs(50);
 /// Time with the usual faults after that.
 const FAULTY: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ fn watch_marks(harness: &mut Harness<'_>) -> Result<(), Failure> {
     marks.settled(reports_overload).map_err(Failure::Liveness)
 }
 
-/// Reads the first records of a partition until `stop` is set. The history does not get them.
+/// Reads the first records of a partition until `stop` is set. The history does not record these reads.
 async fn read_again(world: ClientWorld, bootstrap: String, tp: TopicPartition, stop: Signal) {
     let client = world.sdk(&bootstrap).build().expect("the options are usable");
     let builder = client.consumer().partition_fetch_bytes(FETCH_BYTES).prefetch_bytes(1);
@@ -101,7 +101,7 @@ async fn read_again(world: ClientWorld, bootstrap: String, tp: TopicPartition, s
     consumer.assign(vec![tp.clone()]).expect("a consumer without a group may assign");
     while !stop.is_set() {
         consumer.seek(&tp, OffsetSpec::Offset(0)).expect("the partition is assigned");
-        // Errors are those of a changing leader, which the next round finds.
+        // Errors come from a leader change. The next round finds the new leader.
         let _ = consumer.poll(1, Duration::from_secs(5)).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -1,13 +1,13 @@
-//! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 judge. After the faults
+//! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 check it. After the faults
 //! its groups must finish all jobs, and a single waiting worker must get new ones promptly. In some runs,
 //! jobs first wait without any worker for longer than committed offsets are kept. Some runs end with a jump of all
 //! clocks.
 //!
-//! Beside a link, [`crate::linked`] runs the queue instead.
+//! In a run with linked clusters, [`crate::linked`] runs the queue instead.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};
-use super::shell::{SETTLING, Shell, calmly, read_logs, run_calm, settle};
+use super::shell::{SETTLING, Shell, read_logs, retry_without_faults, run_calm, settle};
 use crate::harness::Harness;
 use crate::history::queues::{Job, Protocol};
 use crate::invariants::Violation;
@@ -17,9 +17,9 @@ use crate::observe::ProgressView;
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
 use crate::workload::Signal;
-use crate::workload::http::{GATEWAY, HttpUser};
+use crate::workload::http::{GATEWAY, HttpProcess};
 use crate::workload::queues::worker::Workers;
-use crate::workload::queues::{Journal, Keeping, QueuePlan, configs_of, partitions, producer};
+use crate::workload::queues::{QueuePlan, SessionHistory, TopicKind, configs_of, partitions, producer};
 use crate::world::Failure;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -35,7 +35,7 @@ const WORKERS: [(&str, Protocol); 4] = [
 const JUDGE: &str = "queue-judge";
 const LAST_WORKER: &str = "worker-last";
 pub(crate) const WAIT: Duration = Duration::from_secs(2);
-/// So long that a new request does not make up for a missing wake-up.
+/// Long enough that the next request cannot hide a missing wake-up.
 const LAST_WAIT: Duration = Duration::from_secs(18);
 /// The first jobs may still meet connections that a fault has silenced.
 const PROMPT_TRIES: usize = 3;
@@ -79,8 +79,8 @@ fn draw(run: &RunPlan, seed: Seed) -> QueuePlan {
     // A topic with delays or compaction cannot be tiered.
     if run.tiering.is_some() {
         plan.has_delays = false;
-        if plan.keeping == Keeping::Compacted {
-            plan.keeping = Keeping::Durable;
+        if plan.keeping == TopicKind::Compacted {
+            plan.keeping = TopicKind::Durable;
         }
     }
     plan
@@ -113,7 +113,7 @@ pub(super) fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Fa
     harness.world.trace().note("run", format_args!("{plan:?}"));
     let shell = Shell::open(harness, "queue-creator");
     for &group in &plan.groups {
-        calmly(harness, "a share group cannot be created", |harness| {
+        retry_without_faults(harness, "a share group cannot be created", |harness| {
             run_calm(harness, &shell, async move |client| {
                 client.admin().create_queue(group.name, configs_of(&group)).await
             })
@@ -130,7 +130,7 @@ pub(super) fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Fa
     if plan.has_transactions {
         world.add_client("producer-txn", producer::program(plan.clone(), grpc.clone(), true, calm.clone()));
     }
-    let gateway = HttpUser::Gateway { bootstrap: grpc.clone(), users: Default::default() };
+    let gateway = HttpProcess::Gateway { bootstrap: grpc.clone(), clients_ended: Default::default() };
     world.add_client(GATEWAY, gateway.software(Signal::default()));
     let workers = Workers { plan, grpc, kafka, wait: WAIT, calm };
     for (name, protocol) in WORKERS {
@@ -197,7 +197,7 @@ fn jump_all_clocks(
 fn idle(harness: &mut Harness<'_>, shell: &Shell, plan: &QueuePlan) -> Result<(), Failure> {
     harness.world.trace().note("run", format_args!("the queues are idle for {IDLE:?}"));
     for &group in &plan.groups {
-        calmly(harness, "a share group cannot be altered", |harness| {
+        retry_without_faults(harness, "a share group cannot be altered", |harness| {
             run_calm(harness, shell, async move |client| {
                 let session = ("share.session.timeout.ms".to_owned(), SHORT_SESSION_MS.to_owned());
                 client.admin().alter_group_configs(group.name, [session].into(), Vec::new()).await
@@ -254,9 +254,9 @@ fn deliver_promptly(
 /// Sends a job to each partition, the first one with a `delay`.
 fn send_jobs(harness: &mut Harness<'_>, shell: &Shell, delay: Option<Duration>) -> Result<Vec<Job>, Failure> {
     let recorder = harness.world.recorder().clone();
-    calmly(harness, "jobs cannot be sent", |harness| {
-        let now_ms = harness.world.client(JUDGE).clock().read_ms(recorder.now_us());
-        let mut due_ms = delay.map(|delay| now_ms + delay.as_millis() as i64);
+    retry_without_faults(harness, "jobs cannot be sent", |harness| {
+        let wall_ms = harness.world.client(JUDGE).clock().read_ms(recorder.now_us());
+        let mut due_ms = delay.map(|delay| wall_ms + delay.as_millis() as i64);
         let jobs = Vec::from_iter(partitions().map(|tp| Job {
             attempt: recorder.new_attempt(),
             tp,
@@ -264,9 +264,9 @@ fn send_jobs(harness: &mut Harness<'_>, shell: &Shell, delay: Option<Duration>) 
             deliver_at_ms: due_ms.take(),
             transaction: None,
         }));
-        let journal = Journal::new(&recorder, JUDGE);
+        let history = SessionHistory::new(&recorder, JUDGE);
         run_calm(harness, shell, async move |client| {
-            producer::send(client, journal, jobs.clone()).await.map(|()| jobs)
+            producer::send(client, history, jobs.clone()).await.map(|()| jobs)
         })
     })
 }

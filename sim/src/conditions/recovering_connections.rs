@@ -1,5 +1,5 @@
-//! Retransmission makes up for lost segments, so requests arrive long after their sender has given up and has gone on
-//! through another connection. Further cuts, losses and late connections hit the clients.
+//! TCP retransmits lost segments, so requests arrive long after their sender has given up and has continued on another
+//! connection. Further cuts, losses and late connections hit the clients.
 
 use super::Condition;
 use super::common::draw_ms;

@@ -5,9 +5,9 @@
 //! gets an empty disk, and replaces the next one.
 
 use super::Condition;
-use super::audited::FAULTY;
-use super::bounded;
-use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
+use super::health_reports::FAULTY;
+use super::latency_bounds;
 use crate::harness::Harness;
 use crate::harness::controls::host;
 use crate::history::Acks;
@@ -38,7 +38,7 @@ pub const REPLACED_NODES: Condition = Condition {
 };
 
 pub(crate) fn setup(plan: &mut RunPlan, seed: Seed) {
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     plan.nodes = plan.nodes.min(4);
     plan.producers = plan.producers.min(1);
     plan.members = 0;
@@ -84,7 +84,7 @@ pub(crate) fn replace_all(harness: &mut Harness<'_>, seed: Seed) -> Result<(), F
     harness.converge()?;
     for node in members {
         replace(harness, node, spare, &mut rng)?;
-        take_down(harness, &[node], Ending::Crash)?;
+        take_down(harness, &[node], StopKind::Crash)?;
         harness.wipe(node);
         let others = nodes_except(harness, &[node]);
         harness.join_anew(node, &others);

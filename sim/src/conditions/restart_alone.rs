@@ -3,7 +3,7 @@
 //! the last save. That is checked first, without other faults (I19).
 
 use super::Condition;
-use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::harness::controls::host;
@@ -55,11 +55,11 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         let Some(tp) = partitions.choose(&mut rng) else { continue };
         let (alone, away) = draw_roles(harness, tp, &mut rng);
         for id in &away {
-            take_down(harness, &[*id], Ending::draw(&mut rng))?;
+            take_down(harness, &[*id], StopKind::draw(&mut rng))?;
             harness.run_for(draw_ms(&mut rng, 0..3_000))?;
         }
         for _ in 0..rng.random_range(1..=2) {
-            restart(harness, alone, Ending::draw(&mut rng), &mut rng)?;
+            restart(harness, alone, StopKind::draw(&mut rng), &mut rng)?;
             harness.run_for(draw_ms(&mut rng, 200..7_000))?;
         }
         away.iter().for_each(|id| harness.start_in(*id, draw_ms(&mut rng, 0..3_000)));
@@ -74,9 +74,14 @@ fn draw_roles(harness: &Harness<'_>, tp: &Tp, rng: &mut StdRng) -> (u64, Vec<u64
 }
 
 /// Returns whether the node stopped cleanly.
-fn restart(harness: &mut Harness<'_>, id: u64, ending: Ending, rng: &mut StdRng) -> Result<bool, Failure> {
-    let is_clean = take_down(harness, &[id], ending)?;
-    let fault = harness.record_lasting(FaultKind::RestartAlone, &format!("{}, {ending:?}", host(id)));
+fn restart(
+    harness: &mut Harness<'_>,
+    id: u64,
+    stop_kind: StopKind,
+    rng: &mut StdRng,
+) -> Result<bool, Failure> {
+    let is_clean = take_down(harness, &[id], stop_kind)?;
+    let fault = harness.record_lasting(FaultKind::RestartAlone, &format!("{}, {stop_kind:?}", host(id)));
     harness.run_for(draw_ms(rng, 0..2_000))?;
     harness.start(id);
     harness.repair(fault);
@@ -94,14 +99,14 @@ fn stays_readable(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
     if away.iter().filter(|id| voters & 1 << **id != 0).count() * 2 >= voters.count_ones() as usize {
         return Ok(());
     }
-    take_down(harness, &away, Ending::draw(rng))?;
+    take_down(harness, &away, StopKind::draw(rng))?;
     let leads_alone = |harness: &Harness<'_>| {
         harness.leader_of(&tp) == Some(alone) && harness.partition(&tp).isr.len() == 1
     };
     if harness.wait(LEADS_WITHIN, leads_alone)? {
         let visible_end = harness.replica(alone, &tp).map_or(0, |replica| replica.high_watermark);
-        let first = Ending::draw(rng);
-        let is_saved = first != Ending::CleanStop;
+        let first = StopKind::draw(rng);
+        let is_saved = first != StopKind::CleanStop;
         if is_saved {
             harness.run_for(SAVED_WITHIN)?;
         }
@@ -109,7 +114,7 @@ fn stays_readable(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
             if rng.random_bool(0.3) {
                 // The next process may end before it has opened its partitions, and must keep what was saved.
                 harness.run_for(draw_ms(rng, 10..6_000))?;
-                restart(harness, alone, Ending::draw(rng), rng)?;
+                restart(harness, alone, StopKind::draw(rng), rng)?;
             }
             read_anew(harness, &tp, visible_end)?;
         }

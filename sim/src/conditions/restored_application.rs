@@ -4,10 +4,10 @@
 use super::Condition;
 use super::backup::{Backup, back_up, form_new_cluster, restore};
 use super::common::draw_ms;
-use super::shell::{SETTLING, Shell, Terms, calmly, run_calm, settle};
+use super::shell::{SETTLING, Shell, Terms, retry_without_faults, run_calm, settle};
 use crate::harness::Harness;
-use crate::invariants::i28_backup::States;
-use crate::invariants::i41_results::Snapshot;
+use crate::invariants::i28_backup::MetadataStates;
+use crate::invariants::i41_results::ApplicationState;
 use crate::seeds::Seed;
 use crate::workload::applications::billing::{self, Billing, Program};
 use crate::world::Failure;
@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 /// Backups that are begun while faults go on.
 const BACKUPS: usize = 3;
-/// The end of the application's host names before the restore.
+/// Suffix of the application's host names before the restore.
 const FIRST: &str = "first";
 
 pub const RESTORED_APPLICATION: Condition = Condition {
@@ -43,7 +43,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let shell = Shell::open(harness, "backup");
     for _ in 0..BACKUPS {
         harness.run_for(draw_ms(&mut rng, 2_000..7_000))?;
-        backups.extend(back_up(harness, &shell, Terms::draw(&mut rng), &mut States::default())?);
+        backups.extend(back_up(harness, &shell, Terms::draw(&mut rng), &mut MetadataStates::default())?);
     }
     harness.of_condition = Some(Box::new((billing, backups)));
     Ok(())
@@ -55,16 +55,21 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let (billing, mut backups) = *kept.expect("the script has left them");
     let mut rng = seed.fork("check").rng();
     let shell = Shell::open(harness, "restore");
-    let check =
-        |place: &str, state: &Snapshot| billing.results.borrow().check(place, state).map_err(Failure::Safety);
+    let check = |place: &str, state: &ApplicationState| {
+        billing.results.borrow().check(place, state).map_err(Failure::Safety)
+    };
     work(harness, &shell, &billing)?;
     harness.run_for(draw_ms(&mut rng, 2_000..4_000))?;
     // The sink's transaction is likely to outlast the time limit of the first attempt's calls.
     let mut terms = Terms { patience: draw_ms(&mut rng, 2_000..4_000), ..Terms::CALM };
     backups.retain(Backup::is_whole);
-    backups.push(calmly(harness, "no backup has all partitions", |harness| {
-        let backup =
-            back_up(harness, &shell, std::mem::replace(&mut terms, Terms::CALM), &mut States::default())?;
+    backups.push(retry_without_faults(harness, "no backup has all partitions", |harness| {
+        let backup = back_up(
+            harness,
+            &shell,
+            std::mem::replace(&mut terms, Terms::CALM),
+            &mut MetadataStates::default(),
+        )?;
         Ok(backup.filter(Backup::is_whole).ok_or_else(String::new))
     })?);
     std::mem::take(&mut harness.stop).set();
@@ -92,11 +97,12 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     check("the restored cluster", &read(harness, &shell, &billing)?)
 }
 
-fn read(harness: &mut Harness<'_>, shell: &Shell, billing: &Billing) -> Result<Snapshot, Failure> {
-    billing.sink_rests.set(true);
-    let state =
-        calmly(harness, "the logs cannot be read", |harness| run_calm(harness, shell, billing::snapshot));
-    billing.sink_rests.set(false);
+fn read(harness: &mut Harness<'_>, shell: &Shell, billing: &Billing) -> Result<ApplicationState, Failure> {
+    billing.is_sink_paused.set(true);
+    let state = retry_without_faults(harness, "the logs cannot be read", |harness| {
+        run_calm(harness, shell, billing::snapshot)
+    });
+    billing.is_sink_paused.set(false);
     state
 }
 
@@ -109,8 +115,8 @@ fn work(harness: &mut Harness<'_>, shell: &Shell, billing: &Billing) -> Result<(
     })
 }
 
-/// The part of a later state that a backup has, according to its manifest.
-fn part_in(backup: &Backup, mut state: Snapshot) -> Snapshot {
+/// The part of a later state that a backup contains, according to its manifest.
+fn part_in(backup: &Backup, mut state: ApplicationState) -> ApplicationState {
     for (tp, log) in state.inputs.iter_mut().chain(&mut state.outputs) {
         let bounds = backup.bounds(tp).unwrap_or_default();
         log.records.retain(|offset, _| bounds.contains(offset));

@@ -29,7 +29,7 @@ const CALM_TRIES: usize = 3;
 pub type Connect = Box<dyn Fn(&str) -> Client>;
 type Job = Box<dyn FnOnce(Connect) -> LocalBoxFuture<'static, ()>>;
 
-/// The circumstances of one command.
+/// The settings for running one command.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     /// Time limit of each call with its retries.
@@ -88,16 +88,16 @@ impl Shell {
         shell
     }
 
-    /// Runs a command, and calls `see` after every step. Returns `None` if it was interrupted or killed.
+    /// Runs a command, and calls `after_step` after every step. Returns `None` if it was interrupted or killed.
     pub fn run<T: 'static>(
         &self,
         harness: &mut Harness<'_>,
         terms: Terms,
-        see: impl FnMut(&Harness<'_>),
+        after_step: impl FnMut(&Harness<'_>),
         command: impl AsyncFnOnce(Client) -> T + 'static,
     ) -> Result<Option<T>, Failure> {
         let bootstrap = self.bootstrap.clone();
-        self.run_anywhere(harness, terms, see, async move |connect: Connect| {
+        self.run_anywhere(harness, terms, after_step, async move |connect: Connect| {
             command(connect(&bootstrap)).await
         })
     }
@@ -107,7 +107,7 @@ impl Shell {
         &self,
         harness: &mut Harness<'_>,
         terms: Terms,
-        mut see: impl FnMut(&Harness<'_>),
+        mut after_step: impl FnMut(&Harness<'_>),
         command: impl AsyncFnOnce(Connect) -> T + 'static,
     ) -> Result<Option<T>, Failure> {
         let (sender, mut receiver) = oneshot::channel();
@@ -124,7 +124,7 @@ impl Shell {
         }
         let result = loop {
             harness.step()?;
-            see(harness);
+            after_step(harness);
             match receiver.try_recv() {
                 Err(TryRecvError::Empty) => {}
                 ended => break ended.ok().flatten(),
@@ -142,7 +142,7 @@ impl Drop for Shell {
 }
 
 /// Repeats an attempt in a cluster without faults, where it must succeed.
-pub fn calmly<T>(
+pub fn retry_without_faults<T>(
     harness: &mut Harness<'_>,
     what: &str,
     mut attempt: impl FnMut(&mut Harness<'_>) -> Result<Result<T, String>, Failure>,
@@ -175,7 +175,7 @@ pub fn run_calm<T: 'static>(
 
 /// Reads all partitions of a cluster without faults.
 pub fn read_logs(harness: &mut Harness<'_>, shell: &Shell) -> Result<BTreeMap<Tp, Log>, Failure> {
-    calmly(harness, "the logs cannot be read", |harness| run_calm(harness, shell, all_logs))
+    retry_without_faults(harness, "the logs cannot be read", |harness| run_calm(harness, shell, all_logs))
 }
 
 /// Ends all faults, and waits until each partition has its replicas and all of them are equal.

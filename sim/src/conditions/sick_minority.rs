@@ -1,21 +1,22 @@
-//! A minority of the nodes falls sick and stays so, with the default timeouts. After a short time the clients must be
-//! served as fast as by a healthy cluster (I55). Then the usual faults meet the cluster in that state.
+//! A minority of the nodes stays *sick*: slow, hung, paused or cut off. The timeouts have their defaults. After a short
+//! time the clients must be served as fast as by a healthy cluster (I55). Then the usual faults begin, while these
+//! nodes are still sick.
 //!
 //! From 20 s after the fault began, three quarters of each client's writes and commits take at most 150 ms, and every
 //! operation 6 s.
 //!
-//! The Kafka producers leave a node that responds only if it sends them away: one uses `acks=1`, and the other retries
-//! at the same node after `REQUEST_TIMED_OUT`, as librdkafka does. They write to the partitions in turn, because the
-//! first request to a frozen node costs a Kafka client its own timeout, however late it comes.
+//! As long as a node responds, the Kafka producers leave it only if it redirects them. One uses `acks=1`, and the other
+//! retries at the same node after `REQUEST_TIMED_OUT`, as librdkafka does. They write to the partitions in turn,
+//! because the first request to a frozen node costs a Kafka client its own timeout, however late it comes.
 
-use super::common::{Ending, before_faults, draw_ms, take_down};
-use super::{Condition, bounded, queues};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
+use super::{Condition, latency_bounds, queues};
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::invariants::i55_latency::Bounds;
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
-use crate::workload::queues::{Keeping, QueuePlan};
+use crate::workload::queues::{QueuePlan, TopicKind};
 use crate::workload::transactions::SecondTopic;
 use crate::world::Failure;
 use rand::RngExt;
@@ -53,12 +54,12 @@ enum Sickness {
         round_trip: Duration,
         to_clients: bool,
     },
-    /// The process runs for as long between two pauses.
+    /// The process is paused repeatedly, and runs for the same time between two pauses.
     Pauses {
         each: Duration,
     },
     Frozen,
-    /// No other node is reached, but clients are. The same holds for the following ones.
+    /// The fault affects the links to other nodes, but not those to clients. So do the following variants.
     CutOff,
     SendsNothing,
     ReceivesNothing,
@@ -111,14 +112,14 @@ struct SickNode {
 }
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     let mut rng = seed.fork("work").rng();
     if rng.random_bool(0.25) {
         plan.use_applications(prompt_queue(seed).topics());
         plan.has_queues = true;
         return;
     }
-    bounded::use_all_protocols(plan, seed);
+    latency_bounds::use_all_protocols(plan, seed);
     if rng.random_bool(0.5) {
         let transactions = plan.use_transactions();
         (transactions.mishaps, transactions.second_topic) = (Default::default(), SecondTopic::Compacted);
@@ -128,7 +129,7 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 /// A queue whose jobs are due at once, and whose workers accept them at once.
 fn prompt_queue(seed: Seed) -> QueuePlan {
     let mut plan = QueuePlan::draw(seed);
-    (plan.keeping, plan.mishaps) = (Keeping::Durable, Default::default());
+    (plan.keeping, plan.mishaps) = (TopicKind::Durable, Default::default());
     (plan.has_delays, plan.has_transactions, plan.has_bursts) = (false, false, false);
     plan
 }
@@ -139,7 +140,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         if harness.plan.has_queues {
             queues::start(harness, prompt_queue(seed))?;
         }
-        bounded::warm_up(harness)?;
+        latency_bounds::warm_up(harness)?;
         sick = draw_minority(harness, &mut seed.rng());
         let fault = Vec::from_iter(sick.iter().map(|node| format!("node {} {:?}", node.id, node.sickness)))
             .join(", ");
@@ -148,14 +149,14 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         run_sick(harness, &mut sick, NOTICED_WITHIN)?;
         let since_us = harness.world.now_us();
         run_sick(harness, &mut sick, CHECKED_FOR)?;
-        bounded::check_since(harness, since_us, BOUNDS, &fault)
+        latency_bounds::check_since(harness, since_us, BOUNDS, &fault)
     })?;
     run_sick(harness, &mut sick, FAULTY)?;
     // A sync that hangs ends only with its process.
     sick.retain(|node| node.sickness == Sickness::HungDisk && harness.world.node_ids().contains(&node.id));
     for node in sick {
         harness.world.node(node.id).machine().pace.heal();
-        take_down(harness, &[node.id], Ending::Crash)?;
+        take_down(harness, &[node.id], StopKind::Crash)?;
         harness.start(node.id);
     }
     Ok(())

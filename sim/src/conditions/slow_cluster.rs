@@ -1,12 +1,12 @@
 //! Syncs or round trips take up to 2 s on so many nodes that every majority waits for them, and the controller dies. With
 //! the default timeouts, the others must elect a new one and keep it (I19), serve clients at their speed (I55), and take
-//! the dead node back. Then the usual faults meet the slow cluster.
+//! the dead node back. Then the usual faults begin, while the cluster is still slow.
 //!
 //! The check begins 5 s and 8 such delays after the dead node was fenced. Three quarters of each client's writes and
 //! commits take at most 8 delays, and every operation 5 s and 8 delays.
 
 use super::common::{before_faults, draw_ms};
-use super::{Condition, bounded};
+use super::{Condition, latency_bounds};
 use crate::harness::Harness;
 use crate::harness::controls::host;
 use crate::invariants::Violation;
@@ -77,9 +77,9 @@ impl Slowness {
 }
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     if Slowness::draw(seed).delay <= ALL_PROTOCOLS_UP_TO {
-        bounded::use_all_protocols(plan, seed);
+        latency_bounds::use_all_protocols(plan, seed);
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn lose_fast_controller(harness: &mut Harness<'_>, delay: Duration) -
 }
 
 fn lose_controller(harness: &mut Harness<'_>, slowness: Slowness) -> Result<(), Failure> {
-    bounded::warm_up(harness)?;
+    latency_bounds::warm_up(harness)?;
     harness.world.trace().note("run", format_args!("slow: {slowness:?}"));
     slowness.begin(harness);
     harness.run_for(slowness.time_for(1))?;
@@ -148,7 +148,7 @@ fn keeps_serving(harness: &mut Harness<'_>, slowness: Slowness) -> Result<(), Fa
         let what = format!("{slowness:?}: the term rose from {before} to {} without a fault", term(harness));
         return Err(Failure::Liveness(Violation { invariant: NAME, what }));
     }
-    bounded::check_since(harness, since_us, bounds, &format!("{slowness:?}"))
+    latency_bounds::check_since(harness, since_us, bounds, &format!("{slowness:?}"))
 }
 
 fn term(harness: &Harness<'_>) -> u64 {

@@ -1,8 +1,8 @@
 //! Several disks are slow at once for more than a minute, even those of a majority or of all nodes. The nodes measure
-//! their syncs, so they call their disks slow and give up leadership.
+//! their syncs, so they report their disks as slow and give up leadership.
 //!
-//! In most runs the faults of nodes and links wait at first. Then nothing but the disks explains a change of the
-//! controller, and the cluster must keep one that works.
+//! In most runs the faults of nodes and links are postponed at first. Then nothing but the disks explains a change of
+//! the controller, and the cluster must keep one that works.
 
 use super::Condition;
 use crate::faults::FaultKind;

@@ -1,8 +1,8 @@
 //! A follower's disk is slower than the others, but keeps up with steady writes. After one pause, the follower must return
-//! to the ISR although it is never level with its leader (I19). Until then no other replica may stop (I57).
+//! to the ISR although it never quite reaches its leader's log end (I19). Until then no other replica may stop (I57).
 
 use super::common::draw_ms;
-use super::{Condition, audited, bounded};
+use super::{Condition, health_reports, latency_bounds};
 use crate::harness::Harness;
 use crate::harness::controls::host;
 use crate::history::Acks;
@@ -18,7 +18,7 @@ pub const SLOWER_FOLLOWER: Condition = Condition {
     name: "slower-follower",
     about: "a follower with a slower disk pauses once, and returns to the ISR under steady writes",
     setup,
-    script: |harness, seed| audited::explore(harness, seed, opening),
+    script: |harness, seed| health_reports::explore(harness, seed, opening),
     ..Condition::NONE
 };
 
@@ -26,7 +26,7 @@ pub const SLOWER_FOLLOWER: Condition = Condition {
 const RETURNS_WITHIN: Duration = Duration::from_secs(30);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    bounded::use_defaults(plan);
+    latency_bounds::use_defaults(plan);
     plan.nodes = 3;
     plan.topics[0].settings.partitions = 1;
     plan.producers = 1;
@@ -55,7 +55,7 @@ pub(crate) fn opening(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(),
     harness.require(Duration::from_secs(20), "a smaller ISR", |harness| {
         !harness.partition(&tp).isr.contains(&slower)
     })?;
-    audited::stop_if_allowed(harness, other, rng)?;
+    health_reports::stop_if_allowed(harness, other, rng)?;
     harness.repair(pause);
     harness.until(RETURNS_WITHIN, "a follower that keeps up did not return to the ISR", |harness| {
         if harness.partition(&tp).isr.contains(&slower) {

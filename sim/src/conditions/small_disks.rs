@@ -1,15 +1,15 @@
 //! Disks that are too small for all the copies that the cluster would like to make.
 //!
-//! At first nothing else fails, so that the controller's promises can be checked: a node is lost or drained, or a topic
-//! should have one more replica. Then the usual faults begin, and copies, new records and retention compete for the
-//! space, until the disks grow.
+//! At first nothing else fails, so that the controller's space reservations can be checked: a node is lost or drained,
+//! or a topic should have one more replica. Then the usual faults begin, and copies, new records and retention compete
+//! for the space, until the disks grow.
 
 use super::Condition;
 use crate::faults::FaultKind;
 use crate::faults::plan::{PlannedFault, Target};
 use crate::harness::Harness;
 use crate::history::{Acks, TopicSettings, Tp};
-use crate::invariants::i24_space::{DiskUse, Promises};
+use crate::invariants::i24_space::{DiskUse, SpaceReservations};
 use crate::run_plan::{RunPlan, TopicPlan};
 use crate::seeds::Seed;
 use crate::workload::Signal;
@@ -39,7 +39,7 @@ const RETENTION: u64 = 128 << 10;
 const SAMPLE_EVERY: Duration = Duration::from_millis(40);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    // Three nodes have no place for a copy.
+    // With three nodes, there is no target for a further copy.
     plan.nodes = plan.nodes.max(4);
     plan.topics[0].settings.partitions = seed.fork("partitions").rng().random_range(3..=6);
     let plain = plan.topics[0].clone();
@@ -64,7 +64,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         bulk.set();
         let recent = write(harness, harness.plan.topics.len() - 1, Duration::from_millis(200));
         harness.run_for(Duration::from_secs(1))?;
-        check_promises(harness, &mut rng)?;
+        check_reservations(harness, &mut rng)?;
         Ok(recent)
     })?;
     for number in 0..rng.random_range(2..=4) {
@@ -129,14 +129,14 @@ fn resize(harness: &mut Harness<'_>, id: u64, rng: &mut StdRng) -> u64 {
 }
 
 /// Sizes all disks, makes the cluster want copies, and checks those that it starts.
-fn check_promises(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
+fn check_reservations(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
     let nodes = harness.world.node_ids();
     let mut sizes: BTreeMap<u64, u64> = nodes.iter().map(|id| (*id, resize(harness, *id, rng))).collect();
-    let mut promises = Promises::default();
+    let mut reservations = SpaceReservations::default();
     let mut watch = |harness: &mut Harness<'_>, sizes: &BTreeMap<u64, u64>, millis: u64| {
         let until_us = harness.world.now_us() + millis * 1_000;
         while harness.world.now_us() < until_us {
-            sample(harness, sizes, &mut promises)?;
+            sample(harness, sizes, &mut reservations)?;
             harness.run_for(SAMPLE_EVERY)?;
         }
         Ok::<(), Failure>(())
@@ -166,7 +166,7 @@ fn check_promises(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
         let reserve = harness.world.node(id).config().disk_reserved_bytes;
         let size = sizes[&id].min(device.log_bytes() + HEADROOM);
         device.limit_logs(Some(reserve + size));
-        // The promises for this disk were good when they were made.
+        // The reservations for this disk were valid when they were made.
         sizes.remove(&id);
     }
     watch(harness, &sizes, 4_000)?;
@@ -178,8 +178,12 @@ fn check_promises(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
     Ok(())
 }
 
-/// Shows the invariant all logs, and the free space of the disks in `sizes`. The others count as unlimited.
-fn sample(harness: &Harness<'_>, sizes: &BTreeMap<u64, u64>, promises: &mut Promises) -> Result<(), Failure> {
+/// Passes all logs and the free space of the disks in `sizes` to the invariant. The others count as unlimited.
+fn sample(
+    harness: &Harness<'_>,
+    sizes: &BTreeMap<u64, u64>,
+    reservations: &mut SpaceReservations,
+) -> Result<(), Failure> {
     let image = harness.agreed();
     let directory = |tp: &Tp| format!("{:032x}-{}", image.topics[&tp.topic].id, tp.partition);
     let directories: BTreeMap<String, &Tp> = image.partitions.keys().map(|tp| (directory(tp), tp)).collect();
@@ -202,5 +206,5 @@ fn sample(harness: &Harness<'_>, sizes: &BTreeMap<u64, u64>, promises: &mut Prom
         .filter(|(tp, replica)| replica.log_start > 0 || is_compacted(tp))
         .map(|(tp, _)| tp.clone())
         .collect();
-    promises.see(harness.world.now_us(), &image, &disks, &shrinking).map_err(Failure::Safety)
+    reservations.observe(harness.world.now_us(), &image, &disks, &shrinking).map_err(Failure::Safety)
 }

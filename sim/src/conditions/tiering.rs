@@ -1,9 +1,8 @@
-//! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49
-//! to I53 judge beside the usual invariants. One partition may get a leader whose log ends below the remote
-//! end.
+//! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49 to I53
+//! apply in addition to the usual invariants. One partition may get a leader whose log ends below the remote end.
 
 use super::Condition;
-use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
 use super::shell::SETTLING;
 use crate::clock::WallClock;
 use crate::faults::bucket::BucketFaults;
@@ -52,7 +51,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     world.add_client("switcher", software(async move |world| tiers::switch(world, &bootstrap, &stop).await));
     let bucket = world.bucket().expect("the plan has tiering").clone();
     harness.bucket_faults = Some(BucketFaults::new(bucket, seed.fork("faults"), world.now_us()));
-    // Under heavy faults few records become remote, so the first ones do before.
+    // Under heavy faults few records are uploaded, so the first uploads happen before the faults.
     before_faults(harness, |harness| {
         harness.run_for(draw_ms(&mut rng, 2_000..8_000))?;
         for _ in 0..rng.random_range(0..3) {
@@ -70,10 +69,10 @@ fn swap_replicas(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fail
     let follower = harness.partition(&tp).replicas.iter().copied().find(|id| *id != leader);
     let Some(follower) = follower else { return Ok(()) };
     let end = harness.replica(follower, &tp).map_or(0, |replica| replica.log_end);
-    take_down(harness, &[follower], Ending::Crash)?;
+    take_down(harness, &[follower], StopKind::Crash)?;
     harness.wait(SWAPPING, |harness| harness.agreed().remote.get(&tp).is_some_and(|it| it.end() > end))?;
     harness.run_for(draw_ms(rng, 0..500))?;
-    take_down(harness, &[leader], Ending::Crash)?;
+    take_down(harness, &[leader], StopKind::Crash)?;
     harness.start(follower);
     harness.wait(SWAPPING, |harness| harness.leader_of(&tp).is_some_and(|id| id != leader))?;
     harness.start(leader);

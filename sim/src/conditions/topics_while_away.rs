@@ -2,7 +2,7 @@
 //! Afterwards they must have the replicas that were asked for, and accept writes with one node down.
 
 use super::Condition;
-use super::commanding::{LATE_EFFECTS, Operator};
+use super::command_runner::{LATE_EFFECTS, Operator};
 use crate::harness::Harness;
 use crate::history::commands::{Command, TopicSpec};
 use crate::history::{Outcome, Tp};
@@ -127,9 +127,9 @@ fn write_with_one_node_down(operator: &mut Operator<'_, '_>, rng: &mut StdRng) -
     let topic = operator.new_topic_name();
     let replicas = rng.random_bool(0.5).then_some(3);
     let spec = TopicSpec { topic, partitions: 2, replicas, may_grow: false, min_insync: None };
-    operator.insist(Command::CreateTopic(spec))?;
+    operator.retry_until_success(Command::CreateTopic(spec))?;
     for topic in operator.own_topics() {
-        operator.insist(Command::Write { partitions: operator.partitions_of(&topic), topic })?;
+        operator.retry_until_success(Command::Write { partitions: operator.partitions_of(&topic), topic })?;
     }
     operator.harness.start(node);
     Ok(())

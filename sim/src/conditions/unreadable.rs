@@ -34,9 +34,9 @@ pub const UNREADABLE: Condition = Condition {
 const OUTAGE_PLACES: [&str; 7] = ["", "", "/logs/", ".log", "/journal/", "/checkpoint", "/raft/"];
 /// Longest outage, in ms. Reads that fail for 10 s count as damage.
 const OUTAGE_MAX_MS: u64 = 7_000;
-/// Least time between two outages, in ms. A node that did not read in between would take them for one.
+/// Least time between two outages, in ms. A node that did not read in between would treat them as one outage.
 const OUTAGE_GAP_MS: u64 = 4_000;
-/// Time in which a node finds a bad sector and calls it damage.
+/// Time in which a node finds a bad sector and reports it as damage.
 const DAMAGE_FOUND_WITHIN: Duration = Duration::from_secs(13);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
@@ -54,20 +54,20 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let begun_us = harness.world.now_us();
-    let mut run = Run { harness, rng: seed.rng(), begun_us };
+    let mut run = ReadFaults { harness, rng: seed.rng(), begun_us };
     match run.rng.random_range(0..10) {
         0..4 => run.outages(),
         _ => run.bad_sectors(),
     }
 }
 
-struct Run<'a, 'h> {
+struct ReadFaults<'a, 'h> {
     harness: &'a mut Harness<'h>,
     rng: StdRng,
     begun_us: u64,
 }
 
-impl Run<'_, '_> {
+impl ReadFaults<'_, '_> {
     fn outages(&mut self) -> Result<(), Failure> {
         // These keep a node from reading again every second. It then counts the time in which it stood still, or
         // another failure of the same place, as part of the outage.

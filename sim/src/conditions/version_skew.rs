@@ -3,7 +3,7 @@
 //! right time, and for features of later versions.
 //!
 //! All nodes run today's code. One of an earlier release reports an older version as its newest, and the oracle checks
-//! that it never meets anything newer. Version 1 is left out: it lacks rules that the oracle relies on, such as the
+//! that it never receives newer metadata. Version 1 is left out: it lacks rules that the oracle relies on, such as the
 //! protection against late copies of a proposal.
 
 use super::Condition;
@@ -70,7 +70,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         FaultKind::Operation => oldest >= 3,
         _ => true,
     });
-    harness.without_faults(|harness| expect_answers(harness, oldest))?;
+    harness.without_faults(|harness| expect_features(harness, oldest))?;
     let between = rng.random_range(oldest..LATEST);
     let mut from = oldest;
     for to in [between, LATEST] {
@@ -100,7 +100,7 @@ fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
         })
     };
     level(harness)?;
-    expect_answers(harness, LATEST)?;
+    expect_features(harness, LATEST)?;
     level(harness)
 }
 
@@ -155,7 +155,7 @@ fn install(harness: &mut Harness<'_>, node: u64, release: u32, rng: &mut StdRng)
 }
 
 /// Checks that a cluster at version `used` has its features, and refuses later ones with the advice to upgrade.
-pub(crate) fn expect_answers(harness: &mut Harness<'_>, used: u32) -> Result<(), Failure> {
+pub(crate) fn expect_features(harness: &mut Harness<'_>, used: u32) -> Result<(), Failure> {
     for (since, command) in features(harness) {
         if since <= used {
             harness.carry_out(command)?;

@@ -3,7 +3,7 @@
 //! reports every deletion by age, and I6 every forgotten key.
 
 use super::Condition;
-use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::common::{StopKind, before_faults, draw_ms, take_down};
 use crate::faults::FaultKind;
 use crate::faults::links::FaultId;
 use crate::harness::Harness;
@@ -109,7 +109,7 @@ fn draw_error_ms(rng: &mut StdRng) -> i64 {
 /// Restarts these nodes, each with its clock wrong by so many milliseconds, and sets the clocks right one by one.
 fn restart(harness: &mut Harness<'_>, errors: &[(u64, i64)], rng: &mut StdRng) -> Result<(), Failure> {
     let ids: Vec<u64> = errors.iter().map(|(id, _)| *id).collect();
-    take_down(harness, &ids, Ending::draw(rng))?;
+    take_down(harness, &ids, StopKind::draw(rng))?;
     let jump = |harness: &Harness<'_>, id: u64, by_ms: i64| {
         harness.world.node(id).machine().clock.jump(harness.world.now_us(), by_ms);
     };

@@ -1,28 +1,29 @@
-//! The oracle's knowledge of good copies, taken from the bytes on the disks.
+//! Tracks which batches still have a good copy, by reading the bytes on the disks.
 //!
-//! Each fault that destroys data is compared with the disk just before it. A batch is *lost* if the fault took it from
-//! that node and no other replica has it. So only faults excuse a loss: a broker that deletes the last good copy gains
-//! nothing. A batch stops being lost when it turns up in a segment again, for example from a node's memory.
+//! The disk is compared before and after each fault that destroys data. A batch is *lost* if the fault took it from
+//! that node and no other replica has it. So only faults excuse a loss: a broker that deletes the last good copy itself
+//! still violates an invariant. A batch stops being lost when it turns up in a segment again, for example from a node's
+//! memory.
 //!
 //! Only its marker says whether a batch of a transaction was committed, so it is lost with that marker.
 //!
 //! The journal's copy counts only where recovery will read it: after a crash, for batches that were not synced in their
-//! segment. `stranded.rs` has the cases in which a node cannot use an intact batch.
+//! segment. `stranded.rs` lists the cases in which a node cannot use an intact batch.
 
+pub mod scan;
 mod stranded;
-pub mod survey;
 #[cfg(test)]
 mod tests;
 
 use crate::history::Tp;
 use crate::observe::ImageView;
+use scan::{JournalReferences, LogId, StoredBatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use stranded::{Stranded, is_at_epoch_boundary};
+use stranded::{StrandedBatches, is_at_epoch_boundary};
 use strandline_storage::disk::SimDisk;
-use survey::{LogId, References, StoredBatch};
 
 /// The offsets of each partition whose last good copy a fault has destroyed.
 pub type LostOffsets = BTreeMap<Tp, BTreeSet<i64>>;
@@ -39,7 +40,7 @@ pub struct Copies {
     lost: BTreeSet<StoredBatch>,
     /// For each marker that was lost at some time, the batches of its transaction.
     ended_by: BTreeMap<StoredBatch, Vec<StoredBatch>>,
-    stranded: BTreeMap<u64, Stranded>,
+    stranded: BTreeMap<u64, StrandedBatches>,
 }
 
 impl Copies {
@@ -47,22 +48,22 @@ impl Copies {
         self.disks.insert(node, disk);
     }
 
-    pub fn see(&mut self, image: &Arc<ImageView>) {
+    pub fn observe(&mut self, image: &Arc<ImageView>) {
         if image.index > self.agreed.index {
             self.agreed = image.clone();
         }
     }
 
-    /// Takes note of a power loss. `before`: the node's files just before it.
+    /// Records a power loss. `before`: the node's files just before it.
     pub fn note_power_loss(&mut self, node: u64, before: &[(PathBuf, u64)]) {
         let stranded = self.stranded.entry(node).or_default();
         stranded.has_lost_power = true;
         let files = self.disks.get(&node).into_iter().flat_map(SimDisk::files).map(|(path, _)| path);
         let undeleted = files.filter(|path| before.iter().all(|(had, _)| had != path));
-        stranded.undeleted.extend(undeleted.filter(|path| survey::is_appended(path)));
+        stranded.undeleted.extend(undeleted.filter(|path| scan::is_appended(path)));
     }
 
-    /// Takes note that a node runs, and so has recovered its logs in this life.
+    /// Records that a node runs, and so has recovered its logs in this life.
     pub fn note_life(&mut self, node: u64, life: u64) {
         self.stranded.entry(node).or_default().note_life(life);
     }
@@ -72,7 +73,7 @@ impl Copies {
         !self.destroyed.is_empty()
     }
 
-    /// Takes note of a fault that has changed a node's disk. `has_crashed`: its next start replays the journal.
+    /// Records a fault that has changed a node's disk. `has_crashed`: its next start replays the journal.
     pub fn compare(&mut self, node: u64, before: &SimDisk, has_crashed: bool) {
         let Some(disk) = self.disks.get(&node) else { return };
         for (id, stranded) in &mut self.stranded {
@@ -80,10 +81,10 @@ impl Copies {
                 stranded.release(if *id == node { before } else { own });
             }
         }
-        let had = survey::in_segments(before, |_| true);
-        let has = survey::in_segments(disk, |_| true);
+        let had = scan::in_segments(before, |_| true);
+        let has = scan::in_segments(disk, |_| true);
         let places: BTreeMap<_, _> = has.iter().map(|(batch, path, at)| ((path, at.start), batch)).collect();
-        let journal = survey::in_journal(disk);
+        let journal = scan::in_journal(disk);
         let mut gone = BTreeSet::new();
         let mut synced = BTreeMap::new();
         let stranded = self.stranded.entry(node).or_default();
@@ -102,17 +103,17 @@ impl Copies {
             }
         }
         let in_segments: BTreeSet<StoredBatch> = has.iter().map(|(batch, ..)| *batch).collect();
-        let mut unjournaled = &survey::in_journal(before) - &journal;
+        let mut unjournaled = &scan::in_journal(before) - &journal;
         gone.extend(unjournaled.difference(&in_segments));
         let had_batches: BTreeSet<StoredBatch> = had.iter().map(|(batch, ..)| *batch).collect();
-        let had_references = References::of(before);
-        let references = References::of(disk);
+        let had_references = JournalReferences::of(before);
+        let references = JournalReferences::of(disk);
         let mut with_entry = journal;
         for (batch, path, at) in had.iter().filter(|(_, path, at)| had_references.cover(path, at.start)) {
             let ends_replay = has_crashed
                 && !in_segments.contains(batch)
                 && is_at_epoch_boundary(batch, &had_batches)
-                && survey::wrong_header_bits(before, disk, path, at.start) != Some(0);
+                && scan::wrong_header_bits(before, disk, path, at.start) != Some(0);
             if references.cover(path, at.start) && !ends_replay {
                 with_entry.insert(*batch);
             } else {
@@ -125,7 +126,7 @@ impl Copies {
             let mut logs: BTreeSet<LogId> = gone.iter().map(|batch| batch.log).collect();
             logs.retain(|log| self.replicas(*log).contains(other));
             if !logs.is_empty() {
-                let mut held = survey::in_journal(&self.disks[other]);
+                let mut held = scan::in_journal(&self.disks[other]);
                 held.retain(|batch| logs.contains(&batch.log) && !self.was_destroyed(*other, batch));
                 held.extend(logs.iter().flat_map(|log| self.usable(*other, *log)));
                 gone.retain(|batch| !held.contains(batch));
@@ -192,7 +193,7 @@ impl Copies {
     pub fn are_others_whole(&self, node: u64, log: LogId, after: &SimDisk) -> bool {
         let Some(tp) = self.name(log) else { return true };
         let mut gone = self.stored(node, log);
-        for (batch, ..) in survey::in_segments(after, |it| it == log) {
+        for (batch, ..) in scan::in_segments(after, |it| it == log) {
             gone.remove(&batch);
         }
         let Some((first, last)) = gone.first().zip(gone.last()) else { return true };
@@ -247,7 +248,7 @@ impl Copies {
         counts: impl Fn(&StoredBatch, &Path) -> bool,
     ) -> BTreeSet<StoredBatch> {
         let found =
-            self.disks.get(&node).into_iter().flat_map(|disk| survey::in_segments(disk, |it| it == log));
+            self.disks.get(&node).into_iter().flat_map(|disk| scan::in_segments(disk, |it| it == log));
         found
             .filter(|(batch, path, _)| !self.forged.contains(batch) && counts(batch, path))
             .map(|(batch, ..)| batch)

@@ -1,24 +1,25 @@
-//! Intact batches that their node cannot use, by the known limitations of `storage/src/recovery` and `damage`. They do not
-//! count as good copies, which matters only if no other replica has them.
+//! *Stranded* batches: intact batches that their node cannot use, because of the known limitations of
+//! `storage/src/recovery` and `damage`. They do not count as good copies, which matters only if no other replica has
+//! them.
 //!
 //! * Behind a destroyed header, nothing proves where the next batch of that segment begins.
 //! * A log may end at an append that is neither in the journal nor in its segment.
 //! * A log may end at a damaged header of which the journal has only a reference, unless the batches before and after it
 //!   have the same epoch.
-//! * After a power loss, a damaged end of the journal passes for a torn write, whatever the segments have kept.
+//! * After a power loss, a damaged end of the journal looks like a torn write, whatever the segments have kept.
 //! * A power loss may bring back a deleted segment. Unless a repair or compaction wrote it, it counts only if recovery
 //!   keeps it.
 //!
 //! A batch counts again once its node has the batch behind which it was stranded, for example after a repair.
 
-use super::survey::{self, StoredBatch};
+use super::scan::{self, StoredBatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use strandline_storage::disk::SimDisk;
 
 /// The destroyed batch behind which others are stranded.
 #[derive(Clone, Copy, Debug)]
-struct Obstacle {
+struct BlockingBatch {
     batch: StoredBatch,
     /// For an entry of the journal: the life of the node whose end must be recovered from first.
     life: Option<u64>,
@@ -26,8 +27,8 @@ struct Obstacle {
 
 /// The stranded batches of one node.
 #[derive(Debug, Default)]
-pub(super) struct Stranded {
-    batches: BTreeMap<StoredBatch, Obstacle>,
+pub(super) struct StrandedBatches {
+    batches: BTreeMap<StoredBatch, BlockingBatch>,
     /// Batches with more than one wrong bit in their header, each with its file.
     headless: BTreeMap<StoredBatch, PathBuf>,
     life: u64,
@@ -39,7 +40,7 @@ pub(super) struct Stranded {
     pub undeleted: BTreeSet<PathBuf>,
 }
 
-impl Stranded {
+impl StrandedBatches {
     pub fn contains(&self, batch: &StoredBatch, path: &Path) -> bool {
         self.batches.contains_key(batch) || self.undeleted.contains(path)
     }
@@ -52,20 +53,20 @@ impl Stranded {
         }
     }
 
-    /// Releases the batches whose obstacle is in a segment of `disk` again.
+    /// Releases the batches whose blocking batch is in a segment of `disk` again.
     pub fn release(&mut self, disk: &SimDisk) {
         if self.batches.is_empty() {
             return;
         }
         let logs: BTreeSet<_> = self.batches.keys().map(|batch| batch.log).collect();
-        let found = survey::in_segments(disk, |log| logs.contains(&log));
+        let found = scan::in_segments(disk, |log| logs.contains(&log));
         let stored: BTreeSet<StoredBatch> = found.into_iter().map(|(batch, ..)| batch).collect();
         self.batches
             .retain(|_, obstacle| obstacle.life == Some(self.life) || !stored.contains(&obstacle.batch));
     }
 
     /// Strands batches, and returns those that were not stranded yet.
-    fn strand(&mut self, batches: Vec<(StoredBatch, Obstacle)>) -> Vec<StoredBatch> {
+    fn strand(&mut self, batches: Vec<(StoredBatch, BlockingBatch)>) -> Vec<StoredBatch> {
         let mut new = Vec::new();
         for (batch, obstacle) in batches {
             if self.batches.insert(batch, obstacle).is_none() {
@@ -84,7 +85,7 @@ impl Stranded {
         before: &SimDisk,
         now: &SimDisk,
     ) {
-        if survey::wrong_header_bits(before, now, path, at).is_none_or(|bits| bits > 1) {
+        if scan::wrong_header_bits(before, now, path, at).is_none_or(|bits| bits > 1) {
             self.headless.insert(batch, path.to_owned());
         }
     }
@@ -92,18 +93,18 @@ impl Stranded {
     /// Strands the batches that follow a `lost` one without a header in its file, and returns the new ones.
     pub fn behind_lost_headers(&mut self, disk: &SimDisk, lost: &BTreeSet<StoredBatch>) -> Vec<StoredBatch> {
         let is_back = |batch: &StoredBatch, path: &Path| {
-            survey::batches(batch.log, &disk.peek(path).unwrap_or_default()).iter().any(|(it, _)| it == batch)
+            scan::batches(batch.log, &disk.peek(path).unwrap_or_default()).iter().any(|(it, _)| it == batch)
         };
         let headless =
             self.headless.iter().filter(|(batch, path)| lost.contains(batch) && !is_back(batch, path));
         let first_of_file: BTreeMap<_, _> = headless.rev().map(|(batch, path)| (path, batch)).collect();
         let behind = first_of_file.into_iter().flat_map(|(path, first)| {
-            let found = survey::batches(first.log, &disk.peek(path).unwrap_or_default());
+            let found = scan::batches(first.log, &disk.peek(path).unwrap_or_default());
             found
                 .into_iter()
                 .map(|(batch, _)| batch)
                 .filter(|it| it.base > first.base && it.epoch >= first.epoch)
-                .map(|batch| (batch, Obstacle { batch: *first, life: None }))
+                .map(|batch| (batch, BlockingBatch { batch: *first, life: None }))
         });
         let behind = behind.collect();
         self.strand(behind)
@@ -124,7 +125,7 @@ impl Stranded {
         let ends: BTreeMap<_, _> = ends.rev().map(|batch| (batch.log, *batch)).collect();
         let behind = journal.union(segments).filter_map(|batch| {
             let end = ends.get(&batch.log).filter(|end| batch.base >= end.base)?;
-            Some((*batch, Obstacle { batch: *end, life: Some(self.life) }))
+            Some((*batch, BlockingBatch { batch: *end, life: Some(self.life) }))
         });
         let behind = behind.collect();
         self.strand(behind)

@@ -26,7 +26,7 @@ fn write(disk: &SimDisk, path: &str, bytes: &[u8]) {
 fn two_replicas() -> Copies {
     let mut copies = Copies::default();
     let agreed = PartitionView { replicas: vec![1, 2], ..PartitionView::default() };
-    copies.see(&Arc::new(ImageView {
+    copies.observe(&Arc::new(ImageView {
         index: 1,
         topics: [("t".into(), TopicView { id: 7, ..TopicView::default() })].into(),
         partitions: [(Tp::new("t", 0), Arc::new(agreed))].into(),
@@ -201,7 +201,7 @@ fn a_referenced_batch_strands_later_ones_only_by_a_damaged_header_at_the_boundar
 fn a_lost_marker_costs_only_its_own_transaction() {
     use made::Entry::{Commit, Record};
     let log = made::transactional_log(&[Record(1), Commit(0), Record(2), Record(3), Commit(1), Record(4)]);
-    let in_marker = survey::batches((7, 0), &log)[4].1.end as u64 - 2;
+    let in_marker = scan::batches((7, 0), &log)[4].1.end as u64 - 2;
     let mut copies = two_replicas();
     copies.disks.values().for_each(|disk| write(disk, SEGMENT, &log));
     assert!(damage(&mut copies, 1, |disk, path| disk.flip_bit(path, in_marker, 1)).is_empty());

@@ -34,9 +34,9 @@ use strandline_storage::disk::SimDisk;
 const SINGLE: &str = "single";
 const SECTOR: usize = 512;
 
-/// The extent of the damage in one run.
+/// The files that damage may hit in one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum DamageScope {
     /// Any file of one node, or its whole disk.
     OneNode,
     /// The logs of all nodes, but each record on only one of them at a time.
@@ -51,9 +51,9 @@ pub fn setup(plan: &mut RunPlan, seed: Seed, has_condition: bool) {
     let mut rng = seed.rng();
     plan.damage = Some(match rng.random_range(0..12) {
         // Fewer nodes have no second copy of the metadata.
-        0..6 if plan.nodes >= 3 => Reach::OneNode,
-        0..8 => Reach::DifferentRecords,
-        8 => Reach::SameRecords,
+        0..6 if plan.nodes >= 3 => DamageScope::OneNode,
+        0..8 => DamageScope::DifferentRecords,
+        8 => DamageScope::SameRecords,
         _ => return,
     });
     if rng.random_bool(0.5) {
@@ -71,13 +71,13 @@ pub fn setup(plan: &mut RunPlan, seed: Seed, has_condition: bool) {
 
 /// Adds the damage of a run to its other faults.
 pub fn add_faults(plan: &RunPlan, seed: Seed, scope: Scope, faults: &mut Vec<PlannedFault>) {
-    let Some(reach) = plan.damage else { return };
+    let Some(damage_scope) = plan.damage else { return };
     let has_single = plan.topics.iter().any(|topic| topic.name == SINGLE);
     faults.retain(|fault| match fault.kind {
         // A node with the only replica of a partition cannot be removed without its disk.
-        FaultKind::WipedDisk => reach == Reach::OneNode && !has_single,
+        FaultKind::WipedDisk => damage_scope == DamageScope::OneNode && !has_single,
         // An operator who asks for fewer replicas may remove the last good copy before anybody knows of the damage.
-        FaultKind::Membership | FaultKind::Operation => reach != Reach::SameRecords,
+        FaultKind::Membership | FaultKind::Operation => damage_scope != DamageScope::SameRecords,
         _ => true,
     });
     let mut rng = seed.rng();
@@ -98,11 +98,11 @@ pub fn add_faults(plan: &RunPlan, seed: Seed, scope: Scope, faults: &mut Vec<Pla
 #[derive(Clone, Debug)]
 pub struct FileDamage {
     pub path: PathBuf,
-    pub change: Change,
+    pub change: Corruption,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum Corruption {
     Flip {
         at: usize,
         bit: u8,
@@ -140,12 +140,12 @@ impl FileDamage {
         let at = rng.random_range(0..used(&content).max(1));
         let older = earlier.and_then(|earlier| earlier.peek(&path)).filter(|older| *older != content);
         let change = match (rng.random_range(0..10), older) {
-            (0 | 1, Some(older)) => Change::Revert(older),
-            (2, _) => Change::Zero { at: at / SECTOR * SECTOR, len: SECTOR << rng.random_range(0..6) },
-            (3, _) => Change::Zero { at: 0, len: content.len() },
-            (4 | 5, _) => Change::Shorten { len: if rng.random_bool(0.25) { 0 } else { at } },
-            (6, _) => Change::Delete,
-            _ => Change::Flip { at, bit: rng.random_range(0..8) },
+            (0 | 1, Some(older)) => Corruption::Revert(older),
+            (2, _) => Corruption::Zero { at: at / SECTOR * SECTOR, len: SECTOR << rng.random_range(0..6) },
+            (3, _) => Corruption::Zero { at: 0, len: content.len() },
+            (4 | 5, _) => Corruption::Shorten { len: if rng.random_bool(0.25) { 0 } else { at } },
+            (6, _) => Corruption::Delete,
+            _ => Corruption::Flip { at, bit: rng.random_range(0..8) },
         };
         Some(FileDamage { path, change })
     }
@@ -156,9 +156,9 @@ impl FileDamage {
         let content = disk.peek(&path)?;
         let at = used(content.get(..end as usize)?).checked_sub(rng.random_range(1..40))?;
         let change = match rng.random_range(0..4) {
-            0 => Change::Shorten { len: at },
-            1 => Change::Zero { at: at / 4096 * 4096, len: 8192 },
-            _ => Change::Flip { at, bit: rng.random_range(0..8) },
+            0 => Corruption::Shorten { len: at },
+            1 => Corruption::Zero { at: at / 4096 * 4096, len: 8192 },
+            _ => Corruption::Flip { at, bit: rng.random_range(0..8) },
         };
         Some(FileDamage { path, change })
     }
@@ -173,7 +173,7 @@ impl FileDamage {
         let volume = ["/data/logs", "/data/journal"].into_iter().find(|volume| self.path.starts_with(volume));
         let is_sign =
             |path: &Path| path.extension().is_some_and(|it| it == "id" || it == "log" || it == "journal");
-        volume.filter(|_| self.change == Change::Delete).is_some_and(|volume| {
+        volume.filter(|_| self.change == Corruption::Delete).is_some_and(|volume| {
             let mut others = disk.durable_files();
             others.retain(|(path, _)| path.starts_with(volume) && *path != self.path && is_sign(path));
             // A file that the node has removed stays among the durable ones until its directory is synced.
@@ -184,11 +184,11 @@ impl FileDamage {
     pub fn apply(&self, disk: &SimDisk) {
         let path: &Path = &self.path;
         let applied = match &self.change {
-            Change::Flip { at, bit } => disk.flip_bit(path, *at as u64, *bit),
-            Change::Zero { at, len } => disk.overwrite(path, *at as u64, &vec![0; *len]),
-            Change::Shorten { len } => disk.shorten(path, *len as u64),
-            Change::Delete => disk.erase(path),
-            Change::Revert(older) => {
+            Corruption::Flip { at, bit } => disk.flip_bit(path, *at as u64, *bit),
+            Corruption::Zero { at, len } => disk.overwrite(path, *at as u64, &vec![0; *len]),
+            Corruption::Shorten { len } => disk.shorten(path, *len as u64),
+            Corruption::Delete => disk.erase(path),
+            Corruption::Revert(older) => {
                 disk.shorten(path, older.len() as u64).and_then(|()| disk.overwrite(path, 0, older))
             }
         };
@@ -200,11 +200,11 @@ impl fmt::Display for FileDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.change {
-            Change::Flip { at, bit } => write!(f, "{path}@{at}.{bit}"),
-            Change::Zero { at, len } => write!(f, "{path} has {len} zeros at {at}"),
-            Change::Shorten { len } => write!(f, "{path} is shortened to {len} bytes"),
-            Change::Delete => write!(f, "{path} is deleted"),
-            Change::Revert(older) => write!(f, "{path} loses its writes after byte {}", used(older)),
+            Corruption::Flip { at, bit } => write!(f, "{path}@{at}.{bit}"),
+            Corruption::Zero { at, len } => write!(f, "{path} has {len} zeros at {at}"),
+            Corruption::Shorten { len } => write!(f, "{path} is shortened to {len} bytes"),
+            Corruption::Delete => write!(f, "{path} is deleted"),
+            Corruption::Revert(older) => write!(f, "{path} loses its writes after byte {}", used(older)),
         }
     }
 }

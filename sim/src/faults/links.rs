@@ -9,7 +9,7 @@ use std::time::Duration;
 pub type FaultId = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Break {
+pub enum LinkFault {
     /// Messages from the first host to the second are lost.
     Cut,
     /// Messages from the first host to the second are lost on connections that the first has opened.
@@ -21,7 +21,7 @@ pub enum Break {
 #[derive(Debug, Default)]
 pub struct Links {
     /// (fault, from, to, kind).
-    broken: Vec<(FaultId, String, String, Break)>,
+    broken: Vec<(FaultId, String, String, LinkFault)>,
     latency: Vec<(FaultId, String, String, Latency)>,
 }
 
@@ -36,10 +36,10 @@ pub enum Latency {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Pair {
-    cut_there: bool,
+struct PairState {
+    cut_forward: bool,
     cut_back: bool,
-    filtered_there: bool,
+    filtered_forward: bool,
     filtered_back: bool,
     held: bool,
 }
@@ -47,19 +47,19 @@ struct Pair {
 impl Links {
     pub fn cut(&mut self, world: &mut World, fault: FaultId, from: &str, to: &str) {
         self.change(world, from, to, |links| {
-            links.broken.push((fault, from.to_owned(), to.to_owned(), Break::Cut));
+            links.broken.push((fault, from.to_owned(), to.to_owned(), LinkFault::Cut));
         });
     }
 
     pub fn filter(&mut self, world: &mut World, fault: FaultId, from: &str, to: &str) {
         self.change(world, from, to, |links| {
-            links.broken.push((fault, from.to_owned(), to.to_owned(), Break::Filter));
+            links.broken.push((fault, from.to_owned(), to.to_owned(), LinkFault::Filter));
         });
     }
 
     pub fn hold(&mut self, world: &mut World, fault: FaultId, one: &str, other: &str) {
         self.change(world, one, other, |links| {
-            links.broken.push((fault, one.to_owned(), other.to_owned(), Break::Hold));
+            links.broken.push((fault, one.to_owned(), other.to_owned(), LinkFault::Hold));
         });
     }
 
@@ -105,16 +105,16 @@ impl Links {
         // state. Held messages are delivered then.
         if before.held && !after.held {
             world.release(one, other);
-        } else if before != Pair::default() {
+        } else if before != PairState::default() {
             world.reconnect(one, other);
         }
         match after {
-            Pair { held: true, .. } => world.hold(one, other),
-            Pair { cut_there: true, cut_back: true, .. } => world.cut_both(one, other),
-            Pair { cut_there: true, .. } => world.cut(one, other),
-            Pair { cut_back: true, .. } => world.cut(other, one),
-            Pair { filtered_there, filtered_back, .. } => {
-                if filtered_there {
+            PairState { held: true, .. } => world.hold(one, other),
+            PairState { cut_forward: true, cut_back: true, .. } => world.cut_both(one, other),
+            PairState { cut_forward: true, .. } => world.cut(one, other),
+            PairState { cut_back: true, .. } => world.cut(other, one),
+            PairState { filtered_forward, filtered_back, .. } => {
+                if filtered_forward {
                     world.filter(one, other);
                 }
                 if filtered_back {
@@ -124,21 +124,21 @@ impl Links {
         }
     }
 
-    fn pair(&self, one: &str, other: &str) -> Pair {
-        let mut pair = Pair::default();
+    fn pair(&self, one: &str, other: &str) -> PairState {
+        let mut pair = PairState::default();
         for (_, from, to, how) in &self.broken {
-            let there = from == one && to == other;
+            let forward = from == one && to == other;
             let back = from == other && to == one;
             match how {
-                Break::Cut => {
-                    pair.cut_there |= there;
+                LinkFault::Cut => {
+                    pair.cut_forward |= forward;
                     pair.cut_back |= back;
                 }
-                Break::Filter => {
-                    pair.filtered_there |= there;
+                LinkFault::Filter => {
+                    pair.filtered_forward |= forward;
                     pair.filtered_back |= back;
                 }
-                Break::Hold => pair.held |= there || back,
+                LinkFault::Hold => pair.held |= forward || back,
             }
         }
         pair

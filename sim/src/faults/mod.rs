@@ -2,7 +2,7 @@
 //! record of what took effect ([`fault_log`]).
 //!
 //! Faults within the declared tolerance may cost time, and faults beyond it may cost availability, but
-//! neither may produce a wrong answer. Most explorations [`damage`] files at any time, and the oracle knows
+//! neither may produce a wrong result. Most explorations [`damage`] files at any time, and the oracle knows
 //! which good [copies](crate::copies) are left. A disk is wiped only while every partition has all its replicas in sync.
 //!
 //! To add a kind, inject it in `carry_out`, and give it a colour in `sim/runner/src/timeline/lanes.js`. It must end

@@ -1,11 +1,11 @@
-//! Steps that compare what the cluster says about itself with the simulation's own knowledge (I56 to I58).
+//! Compares the cluster's health reports with the true state of the simulation (I56 to I58).
 
 use super::Harness;
 use super::progress::role_of;
 use crate::history::{Event, EventKind};
-use crate::invariants::i56_served::{Need, Service};
+use crate::invariants::i56_served::{AwaitedService, ClientWaits};
 use crate::invariants::i57_safe_stop::{self, StopRequest};
-use crate::invariants::i58_true_findings::{self, Finding, Knowledge, MachineState};
+use crate::invariants::i58_true_findings::{self, Finding, GroundTruth, MachineState};
 use crate::invariants::{Check, Violation};
 use crate::workload::auditor::{PATIENCE, Question, Response};
 use crate::world::Failure;
@@ -33,9 +33,9 @@ impl Harness<'_> {
         script: impl FnOnce(&mut Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         self.auditor.poll_verdict(true);
-        self.service = Some(Service::new(self.reader_roles()));
+        self.client_waits = Some(ClientWaits::new(self.reader_roles()));
         script(self)?;
-        self.service = None;
+        self.client_waits = None;
         Ok(())
     }
 
@@ -45,38 +45,41 @@ impl Harness<'_> {
             names.push("reader".to_owned());
         }
         names.extend(self.plan.members("").into_iter().map(|(name, _)| name));
-        names
-            .extend(self.plan.kafka_users("").into_iter().filter(|(_, it)| it.reads()).map(|(name, _)| name));
-        names.extend(self.plan.http_users("").into_iter().filter(|(_, it)| it.reads()).map(|(name, _)| name));
+        names.extend(
+            self.plan.kafka_clients("").into_iter().filter(|(_, it)| it.reads()).map(|(name, _)| name),
+        );
+        names.extend(
+            self.plan.http_processes("").into_iter().filter(|(_, it)| it.reads()).map(|(name, _)| name),
+        );
         names.iter().map(|name| role_of(name).into()).collect()
     }
 
-    pub(super) fn follow_service(&mut self, event: &Event) -> Check {
-        let Some(service) = &mut self.service else { return Ok(()) };
+    pub(super) fn follow_client_waits(&mut self, event: &Event) -> Check {
+        let Some(client_waits) = &mut self.client_waits else { return Ok(()) };
         if let EventKind::Verdict { asked_us, problem } = &event.kind {
-            return service.judge(*asked_us..event.at_us, problem.is_none());
+            return client_waits.judge(*asked_us..event.at_us, problem.is_none());
         }
         if let Some(client) =
             event.kind.session().and_then(|session| self.world.recorder().client_of(session))
         {
-            service.follow(event, &client);
+            client_waits.follow(event, &client);
         }
         Ok(())
     }
 
-    fn service(&self) -> &Service {
-        self.service.as_ref().expect("the step runs within `watching_clients`")
+    fn client_waits(&self) -> &ClientWaits {
+        self.client_waits.as_ref().expect("the step runs within `watching_clients`")
     }
 
-    /// The needs that have been waiting since `since_us` or longer, and still are.
-    fn waiting_since(&self, since_us: u64) -> Vec<&Need> {
+    /// The services for which clients have been waiting since `since_us` or longer.
+    fn waiting_since(&self, since_us: u64) -> Vec<&AwaitedService> {
         let now_us = self.world.now_us();
-        let waits = self.service().waits(now_us).into_iter();
+        let waits = self.client_waits().waits(now_us).into_iter();
         // A client whose attempts fail at once has none open most of the time.
         let recent_us = now_us.saturating_sub(CLIENT_PAUSE.as_micros() as u64);
         waits
             .filter(|(_, wait_us)| wait_us.start <= since_us && wait_us.end >= recent_us)
-            .map(|(need, _)| need)
+            .map(|(awaited, _)| awaited)
             .collect()
     }
 
@@ -100,20 +103,20 @@ impl Harness<'_> {
         let since_us = self.world.now_us();
         self.until(SERVED_WITHIN, "some clients were not served", |harness| {
             match harness.waiting_since(since_us).first() {
-                Some(need) => Err(need.to_string()),
+                Some(awaited) => Err(awaited.to_string()),
                 None => Ok(()),
             }
         })
     }
 
-    /// Asks `can-stop`, judges the response (I57), and returns whether it agrees. `nodes`: those that the question is
-    /// about. A refusal is judged only while the cluster calls itself healthy.
+    /// Asks `can-stop`, judges the response (I57), and returns whether it agrees. `nodes`: the nodes that would stop. A
+    /// refusal is judged only while the cluster reports itself healthy.
     pub(crate) fn can_stop(&mut self, question: Question, nodes: &BTreeSet<u64>) -> Result<bool, Failure> {
         let mut request = StopRequest::new(nodes.clone());
         let mut is_healthy = true;
         let response = self.ask(question, |harness| {
             request.observe(harness.world.views());
-            is_healthy &= harness.service().is_called_healthy();
+            is_healthy &= harness.client_waits().is_reported_healthy();
             is_healthy &= harness.agreed().brokers.keys().all(|id| harness.world.views().contains_key(id));
         })?;
         match &response {
@@ -132,12 +135,14 @@ impl Harness<'_> {
         loop {
             self.step()?;
             let now_us = self.world.now_us();
-            if let Err(violation) = i57_safe_stop::check_writes(self.service(), stopped_us, now_us) {
+            if let Err(violation) = i57_safe_stop::check_writes(self.client_waits(), stopped_us, now_us) {
                 self.describe();
                 return Err(Failure::Liveness(violation));
             }
-            let is_writing =
-                self.waiting_since(watched_us).iter().any(|need| matches!(need, Need::Write { .. }));
+            let is_writing = self
+                .waiting_since(watched_us)
+                .iter()
+                .any(|awaited| matches!(awaited, AwaitedService::Write { .. }));
             if now_us > watched_us && !is_writing {
                 return Ok(());
             }
@@ -146,27 +151,27 @@ impl Harness<'_> {
 
     /// Checks that, `within` this time, the doctor's findings about a recovered cluster are true and complete (I58).
     pub(crate) fn await_true_findings(&mut self, within: Duration) -> Result<(), Failure> {
-        self.await_findings(within, |knowledge, findings| {
-            knowledge.check_none_is_false(findings)?;
-            knowledge.check_none_is_missing(findings)
+        self.await_findings(within, |ground_truth, findings| {
+            ground_truth.check_none_is_false(findings)?;
+            ground_truth.check_none_is_missing(findings)
         })
     }
 
     /// Checks that, `within` this time, the doctor misses nothing about a cluster whose fault lasts (I58).
     pub(crate) fn await_complete_findings(&mut self, within: Duration) -> Result<(), Failure> {
-        self.await_findings(within, |knowledge, findings| knowledge.check_none_is_missing(findings))
+        self.await_findings(within, |ground_truth, findings| ground_truth.check_none_is_missing(findings))
     }
 
     fn await_findings(
         &mut self,
         within: Duration,
-        check: fn(&Knowledge<'_>, &[Finding]) -> Check,
+        check: fn(&GroundTruth<'_>, &[Finding]) -> Check,
     ) -> Result<(), Failure> {
         let until_us = self.world.now_us() + within.as_micros() as u64;
         loop {
             let is_last = self.world.now_us() >= until_us;
             let checked = match self.ask(Question::Diagnose, |_| {})? {
-                Response::Findings(findings) => check(&self.knowledge(), &findings),
+                Response::Findings(findings) => check(&self.ground_truth(), &findings),
                 other => {
                     let what = format!("the doctor gives no diagnosis: {other:?}");
                     Err(Violation { invariant: i58_true_findings::NAME, what })
@@ -181,7 +186,7 @@ impl Harness<'_> {
         }
     }
 
-    fn knowledge(&self) -> Knowledge<'_> {
+    fn ground_truth(&self) -> GroundTruth<'_> {
         let mut machines = BTreeMap::new();
         for id in self.world.node_ids() {
             let node = self.world.node(id);
@@ -199,7 +204,7 @@ impl Harness<'_> {
             };
             machines.insert(id, state);
         }
-        Knowledge { views: self.world.views(), machines }
+        GroundTruth { views: self.world.views(), machines }
     }
 
     /// Steps until the auditor has the response, and calls `observe` before and after each step.

@@ -68,7 +68,7 @@ impl Harness<'_> {
         self.injector.cut_one_way(&mut self.world, from, to)
     }
 
-    /// Lets nobody of `from` connect to `to`, which still reaches them.
+    /// Blocks connections from the hosts in `from` to `to`, which can still connect to them.
     pub fn filter(&mut self, from: &[String], to: &str) -> FaultId {
         self.injector.filter(&mut self.world, from, to)
     }

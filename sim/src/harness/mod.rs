@@ -200,7 +200,7 @@ impl Harness<'_> {
                 _ if is(&[workload::transactions::NAME]) => {
                     self.transactions.follow(client.as_ref().expect("its name is known"), &event.kind);
                 }
-                // These write records without the right to do so, or with wrong schema ids.
+                // These write records without permission, or with wrong schema ids.
                 _ if is(&[access::NAME, registry::NAME]) => {}
                 // A prober must not stand in for a reader that is not served.
                 _ if is(&[workload::tiers::PROBER]) => {}
@@ -411,11 +411,11 @@ impl Harness<'_> {
             let code = async move |world| group::join(world, plan.clone(), stop.clone()).await;
             self.world.add_client(&name, software(code));
         }
-        for (name, user) in self.plan.kafka_clients(&self.world.kafka_bootstrap()) {
-            self.world.add_client(&name, user.software(stop.clone()));
+        for (name, client) in self.plan.kafka_clients(&self.world.kafka_bootstrap()) {
+            self.world.add_client(&name, client.software(stop.clone()));
         }
-        for (name, user) in self.plan.http_processes(&bootstrap) {
-            self.world.add_client(&name, user.software(stop.clone()));
+        for (name, client) in self.plan.http_processes(&bootstrap) {
+            self.world.add_client(&name, client.software(stop.clone()));
         }
         let addresses = access::Addresses { grpc: bootstrap.clone(), kafka: self.world.kafka_bootstrap() };
         for (name, client) in self.plan.access_clients(addresses) {
@@ -433,8 +433,8 @@ impl Harness<'_> {
         self.world.add_client("watcher", software(code));
     }
 
-    /// Waits until requests of guests are decided, if there are some. Under heavy faults the cluster accepts few changes,
-    /// so the first ones come before.
+    /// Waits until requests of guests are decided, if there are some. Under heavy faults the cluster accepts few
+    /// changes, so the first changes are made before the faults.
     pub fn serve_first_guests(&mut self) -> Result<(), Failure> {
         if self.plan.access.is_none() {
             return Ok(());
@@ -476,7 +476,7 @@ impl Harness<'_> {
     }
 
     /// The marked nodes that faults have made slow repeatedly, each with the time that this adds to its calm time of 10 s.
-    /// A relapse that no fault explains earns none.
+    /// A relapse that no fault explains adds no time.
     fn delayed_returns(&self) -> BTreeMap<u64, Duration> {
         let mut delays = BTreeMap::new();
         let Some(image) = self.newest_image() else { return delays };
@@ -528,14 +528,15 @@ impl Harness<'_> {
         let members = self.plan.members;
         let readers = self.plan.readers + members.min(1);
         let groups = (members > 0).then(|| GROUP.to_owned()).into_iter().collect();
-        let users = self.plan.kafka_clients(&self.world.kafka_bootstrap());
+        let kafka_clients = self.plan.kafka_clients(&self.world.kafka_bootstrap());
         let http = self.plan.http_processes(&self.world.bootstrap());
-        let kafka_writes = users.iter().filter_map(|(_, user)| KafkaClient::writes_to(user));
-        let http_writes = http.iter().filter_map(|(_, user)| HttpProcess::writes_to(user));
+        let kafka_writes = kafka_clients.iter().filter_map(|(_, client)| KafkaClient::writes_to(client));
+        let http_writes = http.iter().filter_map(|(_, client)| HttpProcess::writes_to(client));
         let front_topics = kafka_writes.chain(http_writes).map(str::to_owned).collect();
         let kafka_groups = self.plan.kafka_groups();
-        let readers_of_kafka = users.iter().filter(|(_, user)| user.reads()).map(|(name, _)| name);
-        let readers_of_http = http.iter().filter(|(_, user)| user.reads()).map(|(name, _)| name);
+        let readers_of_kafka =
+            kafka_clients.iter().filter(|(_, client)| client.reads()).map(|(name, _)| name);
+        let readers_of_http = http.iter().filter(|(_, client)| client.reads()).map(|(name, _)| name);
         let roles = readers_of_kafka.chain(readers_of_http).map(|name| progress::role_of(name));
         let roles: BTreeSet<&str> = roles.collect();
         self.serving = Some(ServiceProgress::default());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Built from the whole history of client events.
 #[derive(Debug, Default)]
-pub struct Owners(BTreeMap<Session, Owner>);
+pub struct PartitionOwners(BTreeMap<Session, Owner>);
 
 #[derive(Debug)]
 struct Owner {
@@ -17,7 +17,7 @@ struct Owner {
     partitions: usize,
 }
 
-impl Owners {
+impl PartitionOwners {
     pub fn follow(&mut self, event: &Event) {
         match &event.kind {
             EventKind::Assigned { session, group, member, partitions, .. } => {
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn readers_with_assigned_partitions_must_be_members() {
-        let mut owners = Owners::default();
+        let mut owners = PartitionOwners::default();
         let session = Session(1);
         let mut happen = |kind: EventKind| owners.follow(&Event { at_us: 0, kind });
         let assigned = |member: &str| EventKind::Assigned {

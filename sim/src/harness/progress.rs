@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Built from the events since the cluster converged.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct ReadProgress {
     sent: BTreeMap<Attempt, Tp>,
     /// First offset acknowledged with acks=all since then.
     marks: BTreeMap<Tp, i64>,
@@ -22,7 +22,7 @@ pub fn role_of(client: &str) -> &str {
     client.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-')
 }
 
-impl Progress {
+impl ReadProgress {
     pub fn follow(&mut self, event: &Event, client: &str) {
         match &event.kind {
             EventKind::Send { attempt, tp, acks: Acks::All, .. } => {
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn every_role_must_reach_the_end_of_every_partition() {
-        let mut progress = Progress::default();
+        let mut progress = ReadProgress::default();
         let session = Session(1);
         let event = |kind| Event { at_us: 0, kind };
         for (number, partition) in [(1, 0), (2, 1)] {

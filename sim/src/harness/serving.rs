@@ -21,7 +21,7 @@ const ENOUGH: u64 = 5;
 
 /// Built from the events since the cluster converged.
 #[derive(Debug, Default)]
-pub struct Serving {
+pub struct ServiceProgress {
     /// Records sent since then without an outcome yet.
     sent: BTreeMap<Attempt, SendAttempt>,
     acknowledged: BTreeMap<Arc<str>, u64>,
@@ -116,7 +116,7 @@ fn destination_of(record: Attempt, history: &[Event]) -> Option<(Session, &Tp)> 
     })
 }
 
-impl Serving {
+impl ServiceProgress {
     pub fn follow(&mut self, event: &Event) {
         match &event.kind {
             EventKind::Send { session, attempt, tp, acks, idempotent, .. } => {
@@ -228,11 +228,11 @@ mod tests {
         Event { at_us: 0, kind }
     }
 
-    fn send(serving: &mut Serving, number: u64, acks: Acks) {
+    fn send(serving: &mut ServiceProgress, number: u64, acks: Acks) {
         send_as(serving, number, acks, true);
     }
 
-    fn send_as(serving: &mut Serving, number: u64, acks: Acks, idempotent: bool) {
+    fn send_as(serving: &mut ServiceProgress, number: u64, acks: Acks, idempotent: bool) {
         let session = Session(1);
         let attempt = Attempt(number);
         let tp = Tp::new("t", 0);
@@ -247,13 +247,13 @@ mod tests {
         }));
     }
 
-    fn end(serving: &mut Serving, number: u64, outcome: Outcome<Option<i64>>) {
+    fn end(serving: &mut ServiceProgress, number: u64, outcome: Outcome<Option<i64>>) {
         serving.follow(&event(EventKind::Sent { session: Session(1), attempt: Attempt(number), outcome }));
     }
 
     #[test]
     fn an_unserved_topic_reader_or_group_is_named() {
-        let mut serving = Serving::default();
+        let mut serving = ServiceProgress::default();
         let topics = BTreeSet::from(["t".to_owned()]);
         let groups = BTreeSet::from(["g".to_owned()]);
         assert!(serving.served(&topics, 2, &groups).unwrap_err().contains("0 records"));
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn only_new_idempotent_records_with_acks_all_must_be_acknowledged() {
-        let mut serving = Serving::default();
+        let mut serving = ServiceProgress::default();
         end(&mut serving, 1, Outcome::Failed("sent before".to_owned()));
         send(&mut serving, 2, Acks::Leader);
         end(&mut serving, 2, Outcome::Unknown("cut off".to_owned()));
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_waits_for_the_operator_excuses_its_records_in_flight() {
-        let mut serving = Serving::default();
+        let mut serving = ServiceProgress::default();
         let unknown = || Outcome::Unknown("timed out".to_owned());
         send(&mut serving, 1, Acks::All);
         serving.excuse(&BTreeSet::from([Tp::new("other", 0)]));
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn an_excused_record_may_end_unknown_but_must_not_fail() {
-        let mut serving = Serving::default();
+        let mut serving = ServiceProgress::default();
         for number in [1, 2] {
             send(&mut serving, number, Acks::All);
             serving.excuse_record(Attempt(number));
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn an_earlier_failed_record_excuses_only_records_sent_before_it_ended() {
-        let mut serving = Serving::default();
+        let mut serving = ServiceProgress::default();
         let unknown = || Outcome::Unknown("timed out".to_owned());
         send(&mut serving, 2, Acks::All);
         end(&mut serving, 1, unknown());

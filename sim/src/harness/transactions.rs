@@ -2,7 +2,7 @@
 //! committed records are read back.
 
 use super::Harness;
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::history::{EventKind, Outcome, Tp};
 use crate::invariants::Violation;
 use crate::invariants::i34_nothing_hangs::{self, GRACE};
@@ -27,12 +27,12 @@ pub(super) struct TransactionProgress {
 impl TransactionProgress {
     pub(super) fn follow(&mut self, client: &Arc<str>, kind: &EventKind) {
         match kind {
-            EventKind::Transactional { step: Step::Ended { commit: true, outcome, .. }, .. }
-                if *outcome == Outcome::Acknowledged(()) =>
-            {
+            EventKind::Transactional {
+                step: TransactionStep::Ended { commit: true, outcome, .. }, ..
+            } if *outcome == Outcome::Acknowledged(()) => {
                 self.unserved.remove(client);
             }
-            EventKind::Transactional { step: Step::Read { tp, range, records }, .. } => {
+            EventKind::Transactional { step: TransactionStep::Read { tp, range, records }, .. } => {
                 self.positions.insert((client.clone(), tp.clone()), range.end);
                 if !records.is_empty() && client.contains(transactions::READER) {
                     self.unserved.remove(client);

@@ -57,9 +57,9 @@ pub enum Outcome<T> {
     Unknown(String),
 }
 
-/// A right on the topic that guests use, see [`crate::workload::access`].
+/// A permission on the topic that guests use, see [`crate::workload::access`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Right {
+pub enum Permission {
     Read,
     Write,
 }
@@ -67,8 +67,8 @@ pub enum Right {
 /// An access rule for one user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AccessRule {
-    pub right: Right,
-    /// Whether it allows or denies the right. Denying rules win.
+    pub right: Permission,
+    /// Whether it allows or denies the permission. Denying rules win.
     pub allows: bool,
 }
 
@@ -81,15 +81,15 @@ pub enum AccessSetting {
     Rule(AccessRule, bool),
 }
 
-/// Response to a request that needs a login and a right.
+/// Response to a request that needs a login and a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum AccessDecision {
     Served,
     /// The user is unknown or the password is wrong.
     LoginRefused(String),
-    /// The user lacks the right.
+    /// The user lacks the permission.
     Denied(String),
-    /// The response tells nothing about the rights, or did not arrive.
+    /// The response tells nothing about the permissions, or did not arrive.
     Unknown(String),
 }
 
@@ -101,6 +101,7 @@ pub struct Event {
     pub kind: EventKind,
 }
 
+/// The content of an event. The trace contains its `Debug` output, so renaming a variant or a field changes all traces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// A topic was created with these settings.
@@ -250,19 +251,19 @@ pub enum EventKind {
         rules: BTreeSet<(Arc<str>, AccessRule)>,
         asked_us: u64,
     },
-    /// A guest sends a request that needs a right.
+    /// A guest sends a request that needs a permission.
     AccessRequest {
         session: Session,
         request: u64,
         user: Arc<str>,
         /// Number of the password that it used.
         password: u32,
-        right: Right,
+        right: Permission,
     },
     AccessAnswer {
         session: Session,
         request: u64,
-        response: Admission,
+        answer: AccessDecision,
     },
     /// A request to the schema registry starts, or a write to the topic that checks schema ids.
     RegistryRequest {
@@ -273,7 +274,7 @@ pub enum EventKind {
     RegistryAnswer {
         session: Session,
         call: u64,
-        outcome: Outcome<registry::Reply>,
+        outcome: Outcome<registry::RegistryResponse>,
     },
     /// An operator's command starts.
     Command {
@@ -289,7 +290,7 @@ pub enum EventKind {
     /// A step of a transactional producer, or of a reader of committed records.
     Transactional {
         session: Session,
-        step: transactions::Step,
+        step: transactions::TransactionStep,
     },
     /// A step of a producer or a worker of a queue.
     Queue {
@@ -302,8 +303,8 @@ pub enum EventKind {
         tp: Tp,
         probe: tiers::Probe,
     },
-    /// The cluster's verdict on its health. `problem` is `None` if it calls itself healthy. `asked_us`: when the request
-    /// was sent.
+    /// The cluster's verdict on its health. `problem` is `None` if it reports itself healthy. `asked_us`: when the
+    /// request was sent.
     Verdict {
         asked_us: u64,
         problem: Option<String>,

@@ -2,7 +2,7 @@
 
 use super::{Attempt, Outcome, Tp};
 
-/// The way in which a worker reaches the cluster.
+/// The API through which a worker reaches the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// The SDK's `Queue`, whose jobs renew their own locks.

@@ -121,7 +121,7 @@ impl TinySchema {
     }
 }
 
-/// The way in which a read names a schema.
+/// The key by which a read looks up a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// Within the subject or context.
@@ -184,9 +184,9 @@ pub struct Entry {
     pub schema: Option<TinySchema>,
 }
 
-/// A definite answer.
+/// A definite response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum RegistryResponse {
     /// The version that has the schema of a registration, new or not.
     Registered(Entry),
     Found(Entry),

@@ -1,6 +1,6 @@
 //! The responses that a client gets about old records of a tiered partition.
 
-/// A record's place and time.
+/// A record's offset and timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     pub offset: i64,

@@ -22,7 +22,7 @@ impl std::fmt::Display for Transaction {
 
 /// An action of a session, or a response to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum TransactionStep {
     /// A new producer asks for a transactional id.
     Starts { id: Arc<str> },
     /// The producer has the id, so all earlier ones are fenced.

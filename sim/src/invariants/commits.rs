@@ -125,7 +125,7 @@ impl Commits {
         format!("acknowledged before this request, sent at {asked}: {}", last.collect::<Vec<_>>().join("; "))
     }
 
-    /// Takes in the outcome of a commit that its client began at `begun`.
+    /// Records the outcome of a commit that its client began at `begun`.
     pub fn ended(
         &mut self,
         key: &Key,

@@ -23,7 +23,7 @@
 //!   read the previous offset proves an error by an out-of-range response; a client never returns to an older
 //!   leader epoch.
 
-use super::ledger::{Moment, PartitionLedger, ReplicaState, Shared};
+use super::ledger::{Moment, PartitionLedger, ReplicaState, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, Tp};
 use crate::workload::produce::attempt_of;
@@ -41,14 +41,14 @@ struct FullRead {
 }
 
 pub struct Durability {
-    ledger: Shared,
+    ledger: SharedLedger,
     /// Next offset of each session that has read the one before.
     read_to: BTreeMap<(Session, Tp), i64>,
     full_reads: BTreeMap<(Tp, Session), FullRead>,
 }
 
 impl Durability {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Durability { ledger, read_to: BTreeMap::new(), full_reads: BTreeMap::new() }
     }
 

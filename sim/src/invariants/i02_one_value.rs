@@ -8,7 +8,7 @@
 //! be reused. An unclean election starts a new history, so reads of batches with an older leader epoch, and
 //! acknowledgements of records sent before the election had settled, are not compared.
 
-use super::ledger::{PartitionLedger, Shared};
+use super::ledger::{PartitionLedger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, Tp};
 use crate::workload::produce::attempt_of;
@@ -16,11 +16,11 @@ use crate::workload::produce::attempt_of;
 named!("I2-one-value");
 
 pub struct OneValue {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl OneValue {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         OneValue { ledger }
     }
 

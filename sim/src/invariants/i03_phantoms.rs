@@ -7,18 +7,18 @@
 //! (`may_have_happened` is false). Anything less certain is unknown, and a client that dies leaves its
 //! attempts open.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, named};
 use crate::history::{Attempt, Event, EventKind, Outcome, Session, Tp};
 
 named!("I3-phantoms");
 
 pub struct Phantoms {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl Phantoms {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Phantoms { ledger }
     }
 

@@ -18,7 +18,7 @@
 //!
 //! Readers of transactions skip markers and aborted records; I29 and I32 check them.
 
-use super::ledger::{Moment, Shared, SkippedRecord};
+use super::ledger::{Moment, SharedLedger, SkippedRecord};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, Tp};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ struct Sends {
 }
 
 pub struct Order {
-    ledger: Shared,
+    ledger: SharedLedger,
     sends: BTreeMap<Tp, Sends>,
     /// Expected offset of each session's next record.
     next: BTreeMap<(Session, Tp), i64>,
@@ -47,7 +47,7 @@ pub struct Order {
 }
 
 impl Order {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Order { ledger, sends: BTreeMap::new(), next: BTreeMap::new(), doubtful: Vec::new() }
     }
 
@@ -105,11 +105,11 @@ impl Order {
         }
         let ledger = self.ledger.borrow();
         let Some(partition) = ledger.partition(tp) else { return Ok(()) };
-        let has_holes = partition.settings.is_some_and(|settings| !settings.is_dense());
+        let has_gaps = partition.settings.is_some_and(|settings| !settings.is_dense());
         if (expected..offset).all(|skipped| partition.may_be_gone(skipped)) {
             return Ok(());
         }
-        if has_holes {
+        if has_gaps {
             for passed in ledger.skipped_records(tp, expected, offset) {
                 if !passed.may_be_followed {
                     return violated(format!(

@@ -9,7 +9,7 @@
 //! client events of the same step. After an unclean election neither high watermarks of older leaders nor
 //! responses to requests sent before those were gone are checked.
 
-use super::ledger::{Moment, PartitionLedger, Shared};
+use super::ledger::{Moment, PartitionLedger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Tp};
 use crate::observe::Role;
@@ -17,11 +17,11 @@ use crate::observe::Role;
 named!("I5-visibility");
 
 pub struct Visibility {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl Visibility {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Visibility { ledger }
     }
 

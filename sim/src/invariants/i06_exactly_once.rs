@@ -10,7 +10,7 @@
 //! deleted does not know the batch, and accepts it again ("Idempotent producers" in replication.md).
 
 use super::batch::Batch;
-use super::ledger::{Ledger, Shared};
+use super::ledger::{Ledger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Tp};
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 named!("I6-exactly-once");
 
 pub struct ExactlyOnce {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl ExactlyOnce {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         ExactlyOnce { ledger }
     }
 

@@ -16,7 +16,7 @@
 //! * Offsets below the larger log start, or at or above the smaller high watermark, are not compared.
 
 use super::batch::Batch;
-use super::ledger::{FinalLogs, Shared};
+use super::ledger::{FinalLogs, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::observe::Role;
@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 named!("I7-log-matching");
 
 pub struct LogMatching {
-    ledger: Shared,
-    shown: BTreeMap<(Tp, u64), Shown>,
+    ledger: SharedLedger,
+    shown: BTreeMap<(Tp, u64), ShownWatermark>,
 }
 
 /// High watermark that a replica has shown in this life, since its last damage and the last unclean election.
 #[derive(Debug)]
-struct Shown {
+struct ShownWatermark {
     life: u64,
     unclean_epoch: i32,
     /// The largest high watermark.
@@ -42,7 +42,7 @@ struct Shown {
 }
 
 impl LogMatching {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         LogMatching { ledger, shown: BTreeMap::new() }
     }
 }
@@ -98,9 +98,9 @@ fn compare(
                     return violated(format!(
                         "{tp}: below {end}, the smaller high watermark, node {} has {}, node {} has {}",
                         one.node,
-                        told(first),
+                        describe(first),
                         two.node,
-                        told(second)
+                        describe(second)
                     ));
                 }
             }
@@ -109,7 +109,7 @@ fn compare(
     Ok(())
 }
 
-fn told(batch: Option<&Batch>) -> String {
+fn describe(batch: Option<&Batch>) -> String {
     batch.map_or("no further batch".to_owned(), |batch| {
         format!(
             "offsets {} to {} of leader epoch {} from producer {} epoch {} sequence {}, checksum {:08x}",
@@ -147,7 +147,7 @@ impl Invariant for LogMatching {
                     continue;
                 }
                 let marks = (view.log_end, view.high_watermark);
-                let fresh = || Shown {
+                let fresh = || ShownWatermark {
                     life: seen.life,
                     unclean_epoch,
                     high_watermark: 0,

@@ -16,7 +16,7 @@
 //! which shows as soon as it is in the ISR. An older copy excuses a replica only until it first leaves the ELR, and never a
 //! node that was removed from the cluster.
 
-use super::ledger::{PartitionLedger, ReplicaState, Shared};
+use super::ledger::{PartitionLedger, ReplicaState, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::observe::Role;
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 named!("I8-candidate-completeness");
 
 pub struct Candidates {
-    ledger: Shared,
+    ledger: SharedLedger,
     /// Number of times that each node's disk was replaced.
     wipes: BTreeMap<u64, u64>,
     /// The replicas that may be candidates because of records on a disk that was replaced since.
@@ -33,11 +33,11 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Candidates { ledger, wipes: BTreeMap::new(), replaced: BTreeSet::new() }
     }
 
-    fn see_replaced_disks(&mut self, observed: &Observation<'_>) {
+    fn observe_replaced_disks(&mut self, observed: &Observation<'_>) {
         let ledger = self.ledger.borrow();
         let agreed = &ledger.newest;
         for (node, view) in observed.nodes {
@@ -69,7 +69,7 @@ impl Invariant for Candidates {
     }
 
     fn observe(&mut self, observed: &Observation<'_>) -> Check {
-        self.see_replaced_disks(observed);
+        self.observe_replaced_disks(observed);
         let ledger = self.ledger.borrow();
         let current = |node: u64, seen: &ReplicaState| {
             let registered = ledger.newest.brokers.get(&node).map(|broker| broker.epoch);

@@ -9,7 +9,7 @@
 //! Not checked: flush modes other than `ack`, disks that were wiped or have flipped bits or bad sectors, ends that an
 //! unclean election has made doubtful, and replicas that were removed or missed such an election in the meantime.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 named!("I8-candidate-completeness");
 
 pub struct Survivors {
-    ledger: Shared,
+    ledger: SharedLedger,
     /// Expected log of each replica that died in the ISR.
     expected: BTreeMap<(Tp, u64), ExpectedLog>,
     /// Number of times each node's disk was wiped.
@@ -33,7 +33,7 @@ struct ExpectedLog {
 }
 
 impl Survivors {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Survivors { ledger, expected: BTreeMap::new(), wipes: BTreeMap::new() }
     }
 }

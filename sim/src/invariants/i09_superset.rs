@@ -6,18 +6,18 @@
 //! pending before it sends them; everybody else only removes members. Leaders of older epochs are not
 //! checked.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::observe::Role;
 
 named!("I9-superset");
 
 pub struct Superset {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl Superset {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Superset { ledger }
     }
 }

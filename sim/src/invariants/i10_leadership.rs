@@ -10,7 +10,7 @@
 //! Agreed states are totally ordered by their index. Epochs start anew only if a topic is deleted and its name
 //! is used again, and the ledger leaves those partitions out.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::observe::{ImageView, PartitionView, Role};
@@ -28,7 +28,7 @@ struct LeaderTerm {
 }
 
 pub struct Leadership {
-    ledger: Shared,
+    ledger: SharedLedger,
     terms: BTreeMap<(Tp, i32), LeaderTerm>,
     /// Elected leader of each epoch that appeared in a metadata image.
     appointed: BTreeMap<(Tp, i32), Option<u64>>,
@@ -38,7 +38,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Leadership {
             ledger,
             terms: BTreeMap::new(),

@@ -15,7 +15,7 @@
 //! have lost anything since its end was counted. The start of the leader's epoch is the smaller of its log
 //! ends just before and just after it was first seen to lead.
 
-use super::ledger::{ReplicaState, Shared};
+use super::ledger::{ReplicaState, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::commands::Command;
 use crate::history::{Event, EventKind, Tp};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 named!("I11-unclean-exclusion");
 
 pub struct UncleanReturn {
-    ledger: Shared,
+    ledger: SharedLedger,
     agreed: BTreeMap<Tp, Arc<PartitionView>>,
     /// Topics that have allowed unclean elections at some time.
     allowing: BTreeSet<Arc<str>>,
@@ -39,7 +39,7 @@ pub struct UncleanReturn {
 }
 
 impl UncleanReturn {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         UncleanReturn {
             ledger,
             agreed: BTreeMap::new(),

@@ -38,8 +38,9 @@ fn hash_of(image: &ImageView) -> u64 {
 fn differing<K: Ord + Debug, V: PartialEq + Debug>(one: &BTreeMap<K, V>, other: &BTreeMap<K, V>) -> String {
     let keys = one.keys().chain(other.keys().filter(|key| !one.contains_key(key)));
     let differs = keys.filter(|key| one.get(key) != other.get(key));
-    let told = differs.take(3).map(|key| format!("{key:?}: {:?} and {:?}; ", one.get(key), other.get(key)));
-    told.collect()
+    let descriptions =
+        differs.take(3).map(|key| format!("{key:?}: {:?} and {:?}; ", one.get(key), other.get(key)));
+    descriptions.collect()
 }
 
 impl Metadata {

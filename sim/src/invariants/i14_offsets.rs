@@ -13,7 +13,7 @@
 //! it. Where offsets are not dense it may skip missing ones (I4).
 
 use super::commits::{Commit, Commits, Key};
-use super::ledger::{Moment, Shared};
+use super::ledger::{Moment, SharedLedger};
 use super::member_epochs::MemberEpochs;
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Outcome, Session, Tp};
@@ -43,7 +43,7 @@ struct GenerationSpan {
 }
 
 pub struct Offsets {
-    ledger: Shared,
+    ledger: SharedLedger,
     commits: Commits,
     open: BTreeMap<u64, OpenCommit>,
     generations: BTreeMap<Arc<str>, Vec<GenerationSpan>>,
@@ -54,7 +54,7 @@ pub struct Offsets {
 }
 
 impl Offsets {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Offsets {
             ledger,
             commits: Commits::default(),
@@ -145,7 +145,7 @@ impl Offsets {
         let now = ledger.now;
         let deletable_below = ledger.partition(tp).map_or(0, |partition| partition.deletable_below);
         let key = (group, tp.clone());
-        if ledger.has_holes(tp) || ledger.partition(tp).is_some_and(|it| it.lost.contains(&(offset - 1))) {
+        if ledger.has_gaps(tp) || ledger.partition(tp).is_some_and(|it| it.lost.contains(&(offset - 1))) {
             let nothing_missed = |from: i64| {
                 from <= offset
                     && ledger.skipped_records(tp, from, offset).iter().all(|passed| passed.may_be_followed)

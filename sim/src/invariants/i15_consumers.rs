@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A member epoch and the partitions assigned in it.
-type Granted = (i32, BTreeSet<Tp>);
+type EpochAssignment = (i32, BTreeSet<Tp>);
 
 #[derive(Debug, Default)]
 pub struct Consumers {
     last: BTreeMap<Arc<str>, Arc<ConsumerGroupView>>,
     /// Epoch and observed assignment by (group, member).
-    granted: BTreeMap<(Arc<str>, Arc<str>), Granted>,
+    granted: BTreeMap<(Arc<str>, Arc<str>), EpochAssignment>,
 }
 
 impl Consumers {
@@ -32,7 +32,7 @@ impl Consumers {
     ///
     /// # Errors
     /// Describes the violation.
-    pub fn see(&mut self, name: &Arc<str>, group: &Arc<ConsumerGroupView>) -> Result<(), String> {
+    pub fn observe(&mut self, name: &Arc<str>, group: &Arc<ConsumerGroupView>) -> Result<(), String> {
         let before = self.last.insert(name.clone(), group.clone());
         if before.as_ref().is_some_and(|before| Arc::ptr_eq(before, group)) {
             return Ok(());
@@ -69,7 +69,13 @@ impl Consumers {
     ///
     /// # Errors
     /// Describes what is not agreed.
-    pub fn told(&self, name: &Arc<str>, id: &Arc<str>, epoch: i32, partitions: &[Tp]) -> Result<(), String> {
+    pub fn check_assignment(
+        &self,
+        name: &Arc<str>,
+        id: &Arc<str>,
+        epoch: i32,
+        partitions: &[Tp],
+    ) -> Result<(), String> {
         let Some(member) = self.last.get(name).and_then(|group| group.members.get(id)) else { return Ok(()) };
         if member.epoch < epoch {
             return Err(format!(
@@ -111,24 +117,29 @@ mod tests {
         Arc::new(ConsumerGroupView { epoch, members: members.collect() })
     }
 
-    fn told(consumers: &Consumers, id: &str, epoch: i32, partitions: &[i32]) -> Result<(), String> {
+    fn check_assignment(
+        consumers: &Consumers,
+        id: &str,
+        epoch: i32,
+        partitions: &[i32],
+    ) -> Result<(), String> {
         let partitions: Vec<Tp> = tps(partitions).into_iter().collect();
-        consumers.told(&"g".into(), &id.into(), epoch, &partitions)
+        consumers.check_assignment(&"g".into(), &id.into(), epoch, &partitions)
     }
 
     #[test]
     fn a_partition_may_move_between_members() {
         let mut consumers = Consumers::default();
         let name = Arc::from("g");
-        consumers.see(&name, &group(1, &[("a", 1, &[0, 1], &[])])).unwrap();
-        told(&consumers, "a", 1, &[0, 1]).unwrap();
-        consumers.see(&name, &group(2, &[("a", 1, &[0], &[1]), ("b", 2, &[], &[])])).unwrap();
-        told(&consumers, "a", 1, &[1]).unwrap();
-        consumers.see(&name, &group(2, &[("a", 2, &[0], &[]), ("b", 2, &[1], &[])])).unwrap();
-        told(&consumers, "b", 2, &[1]).unwrap();
-        told(&consumers, "a", 1, &[1]).unwrap();
-        consumers.see(&name, &group(3, &[("b", 2, &[1], &[])])).unwrap();
-        told(&consumers, "a", 2, &[0]).unwrap();
+        consumers.observe(&name, &group(1, &[("a", 1, &[0, 1], &[])])).unwrap();
+        check_assignment(&consumers, "a", 1, &[0, 1]).unwrap();
+        consumers.observe(&name, &group(2, &[("a", 1, &[0], &[1]), ("b", 2, &[], &[])])).unwrap();
+        check_assignment(&consumers, "a", 1, &[1]).unwrap();
+        consumers.observe(&name, &group(2, &[("a", 2, &[0], &[]), ("b", 2, &[1], &[])])).unwrap();
+        check_assignment(&consumers, "b", 2, &[1]).unwrap();
+        check_assignment(&consumers, "a", 1, &[1]).unwrap();
+        consumers.observe(&name, &group(3, &[("b", 2, &[1], &[])])).unwrap();
+        check_assignment(&consumers, "a", 2, &[0]).unwrap();
     }
 
     #[test]
@@ -136,12 +147,16 @@ mod tests {
         let mut consumers = Consumers::default();
         let name = Arc::from("g");
         let both = group(2, &[("a", 1, &[0], &[1]), ("b", 2, &[1], &[])]);
-        assert!(consumers.see(&name, &both).unwrap_err().contains("t-1 belongs to both a and b"));
-        consumers.see(&name, &group(3, &[("a", 3, &[0], &[])])).unwrap();
-        assert!(told(&consumers, "a", 3, &[1]).unwrap_err().contains("was assigned t-1 in epoch 3"));
-        assert!(told(&consumers, "a", 4, &[0]).unwrap_err().contains("but the agreed epoch is 3"));
+        assert!(consumers.observe(&name, &both).unwrap_err().contains("t-1 belongs to both a and b"));
+        consumers.observe(&name, &group(3, &[("a", 3, &[0], &[])])).unwrap();
+        assert!(
+            check_assignment(&consumers, "a", 3, &[1]).unwrap_err().contains("was assigned t-1 in epoch 3")
+        );
+        assert!(
+            check_assignment(&consumers, "a", 4, &[0]).unwrap_err().contains("but the agreed epoch is 3")
+        );
         let ahead = group(3, &[("a", 4, &[0], &[])]);
-        assert!(consumers.see(&name, &ahead).unwrap_err().contains("but its member a in 4"));
-        assert!(consumers.see(&name, &group(2, &[])).unwrap_err().contains("from epoch 3 back to 2"));
+        assert!(consumers.observe(&name, &ahead).unwrap_err().contains("but its member a in 4"));
+        assert!(consumers.observe(&name, &group(2, &[])).unwrap_err().contains("from epoch 3 back to 2"));
     }
 }

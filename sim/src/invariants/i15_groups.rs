@@ -14,7 +14,7 @@
 //! generations may overlap, because a member that is cut off continues until it learns of the rebalance.
 
 use super::i15_consumers::Consumers;
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Session, Tp};
 use crate::observe::GroupView;
@@ -35,7 +35,7 @@ struct Generation {
 }
 
 pub struct Groups {
-    ledger: Shared,
+    ledger: SharedLedger,
     generations: BTreeMap<(Arc<str>, i32), Generation>,
     last: BTreeMap<Arc<str>, GroupView>,
     of_session: BTreeMap<(Session, Arc<str>), (i32, Arc<str>)>,
@@ -43,7 +43,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Groups {
             ledger,
             generations: BTreeMap::new(),
@@ -53,7 +53,7 @@ impl Groups {
         }
     }
 
-    fn see(&mut self, name: &Arc<str>, group: &GroupView) -> Check {
+    fn observe_group(&mut self, name: &Arc<str>, group: &GroupView) -> Check {
         if let Some(before) = self.last.insert(name.clone(), group.clone())
             && group.generation < before.generation
         {
@@ -106,7 +106,7 @@ impl Groups {
             ));
         }
         if self.consumers.has(name) {
-            return self.consumers.told(name, member, number, partitions).or_else(violated);
+            return self.consumers.check_assignment(name, member, number, partitions).or_else(violated);
         }
         let known = self.generations.entry((name.clone(), number)).or_default();
         for tp in partitions {
@@ -197,11 +197,11 @@ impl Invariant for Groups {
         if ledger.newer {
             for (name, group) in &ledger.newest.groups {
                 if self.last.get(name) != Some(group) {
-                    self.see(name, group)?;
+                    self.observe_group(name, group)?;
                 }
             }
             for (name, group) in &ledger.newest.consumer_groups {
-                self.consumers.see(name, group).or_else(violated)?;
+                self.consumers.observe(name, group).or_else(violated)?;
             }
         }
         Ok(())

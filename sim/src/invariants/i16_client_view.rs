@@ -4,12 +4,12 @@
 //! Compares the latest offsets that a session receives, if it had one response before it sent the next
 //! request, and the leader epochs of consecutive records.
 //!
-//! A client never returns to an older leader epoch, and a new leader answers only once its high watermark has
+//! A client never returns to an older leader epoch, and a new leader responds only once its high watermark has
 //! passed the start of its epoch. Sessions are not compared with each other, because a leader that does not
 //! know of its successor may tell a new client an older end. An unclean election may take back a doubtful end.
 //! For epochs, a seek starts anew. The earliest offset may go back, since followers learn of a deletion later.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, named};
 use crate::history::{Event, EventKind, Session, Tp};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 named!("I16-client-view");
 
 pub struct ClientView {
-    ledger: Shared,
+    ledger: SharedLedger,
     /// Each new largest end that the session received, with its time.
     ends: BTreeMap<(Session, Tp), Vec<(u64, i64)>>,
     /// Offset and leader epoch of the last record read.
@@ -25,7 +25,7 @@ pub struct ClientView {
 }
 
 impl ClientView {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         ClientView { ledger, ends: BTreeMap::new(), epochs: BTreeMap::new() }
     }
 }
@@ -38,9 +38,9 @@ impl Invariant for ClientView {
     fn event(&mut self, event: &Event) -> Check {
         match &event.kind {
             EventKind::EndRead { session, tp, latest: true, offset, asked_us } => {
-                let told = self.ends.entry((*session, tp.clone())).or_default();
-                let before = told.partition_point(|(at_us, _)| at_us < asked_us);
-                if let Some((at_us, largest)) = before.checked_sub(1).map(|last| told[last])
+                let known_ends = self.ends.entry((*session, tp.clone())).or_default();
+                let before = known_ends.partition_point(|(at_us, _)| at_us < asked_us);
+                if let Some((at_us, largest)) = before.checked_sub(1).map(|last| known_ends[last])
                     && *offset < largest
                     && !self.ledger.borrow().is_doubtful(tp, largest)
                 {
@@ -49,8 +49,8 @@ impl Invariant for ClientView {
                          {asked_us} µs and was told {offset}"
                     ));
                 }
-                if told.last().is_none_or(|(_, largest)| largest < offset) {
-                    told.push((event.at_us, *offset));
+                if known_ends.last().is_none_or(|(_, largest)| largest < offset) {
+                    known_ends.push((event.at_us, *offset));
                 }
                 Ok(())
             }

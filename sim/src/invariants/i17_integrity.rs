@@ -14,7 +14,7 @@
 //! write, reads that fail for seconds, or a missing volume leave behind.
 
 use super::batch::Batch;
-use super::ledger::{ReplicaState, Shared};
+use super::ledger::{ReplicaState, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Tp};
 use crate::observe::LogReadError;
@@ -23,23 +23,23 @@ use crate::world::World;
 named!("I17-integrity");
 
 pub struct Integrity {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl Integrity {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Integrity { ledger }
     }
 }
 
-/// `has_holes`: compaction replaces removed batches by empty ones with the same offsets, and deduplication by
-/// key leaves offsets without a record. Otherwise only the filler of an accepted loss has holes.
+/// `has_gaps`: compaction replaces removed batches by empty ones with the same offsets, and deduplication by
+/// key leaves offsets without a record. Otherwise only the filler of an accepted loss has gaps.
 fn check_log(
     tp: &Tp,
     node: u64,
     seen: &ReplicaState,
     batches: &[Batch],
-    has_holes: impl Fn(&Batch) -> bool,
+    has_gaps: impl Fn(&Batch) -> bool,
 ) -> Check {
     let mut next = None;
     let mut epoch = i32::MIN;
@@ -50,7 +50,7 @@ fn check_log(
             format!("its base offset should be {next:?}")
         } else if batch.leader_epoch < epoch {
             format!("leader epoch {} after {epoch}", batch.leader_epoch)
-        } else if i64::from(batch.count) != batch.last - batch.base + 1 && !has_holes(batch) {
+        } else if i64::from(batch.count) != batch.last - batch.base + 1 && !has_gaps(batch) {
             format!("{} records", batch.count)
         } else {
             (next, epoch) = (Some(batch.last + 1), batch.leader_epoch);
@@ -136,11 +136,11 @@ impl Invariant for Integrity {
                 let seen = ledger.partition(tp).and_then(|partition| partition.replicas.get(node));
                 let Some(seen) = seen.filter(|seen| seen.live && !seen.view.damaged) else { continue };
                 let is_gone = |offset| ledger.partitions[tp].may_be_gone(offset);
-                let has_holes = |batch: &Batch| {
-                    ledger.has_holes(tp) || batch.count == 0 && (batch.base..=batch.last).all(is_gone)
+                let has_gaps = |batch: &Batch| {
+                    ledger.has_gaps(tp) || batch.count == 0 && (batch.base..=batch.last).all(is_gone)
                 };
                 match log {
-                    Ok((_, batches)) => check_log(tp, *node, seen, batches, has_holes)?,
+                    Ok((_, batches)) => check_log(tp, *node, seen, batches, has_gaps)?,
                     Err(LogReadError::Damaged) if observed.nodes.get(node).is_none_or(|view| view.rotten) => {
                     }
                     Err(LogReadError::Damaged) => return sound_disk(tp, *node),

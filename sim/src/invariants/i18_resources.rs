@@ -8,7 +8,7 @@
 //!
 //! A node may keep a removed replica until it learns of the removal, so replicas are checked only at the end.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Tp};
 use std::collections::BTreeSet;
@@ -24,12 +24,12 @@ const RAFT_LOG_MAX: u64 = 20_000;
 const OPEN_FILES_MAX: u64 = 600;
 
 pub struct Resources {
-    ledger: Shared,
+    ledger: SharedLedger,
     committed: BTreeSet<(Arc<str>, Tp)>,
 }
 
 impl Resources {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Resources { ledger, committed: BTreeSet::new() }
     }
 }

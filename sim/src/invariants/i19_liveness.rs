@@ -119,7 +119,7 @@ impl LeaderWaits {
         LeaderWaits { last_us: healed_us, since_us: BTreeMap::new(), longest: None }
     }
 
-    pub fn see(&mut self, now_us: u64, leaderless: &BTreeSet<Tp>, await_operator: &BTreeSet<Tp>) {
+    pub fn observe(&mut self, now_us: u64, leaderless: &BTreeSet<Tp>, await_operator: &BTreeSet<Tp>) {
         self.since_us.retain(|tp, _| leaderless.contains(tp));
         for tp in leaderless {
             let since = self.since_us.entry(tp.clone()).or_insert(self.last_us);
@@ -147,8 +147,8 @@ impl LeaderWaits {
     }
 }
 
-/// Whether the bit set has three voters from three nodes on, and five from five nodes on. If only three can bear the
-/// loss of any rack, it must have three that do. A node without a rack shares none.
+/// Whether the bit set has three voters from three nodes on, and five from five nodes on. If only a set of three voters
+/// tolerates the loss of any rack, it must be such a set. A node without a rack shares none.
 fn are_voters_right(views: &BTreeMap<u64, NodeView>, voters: u64) -> bool {
     let racks = super::i57_safe_stop::racks(views);
     let rackless = views.values().filter(|view| view.setup.rack.is_none()).count();
@@ -322,17 +322,17 @@ mod tests {
         let second = 1_000_000;
         let mut waits = LeaderWaits::since(5 * second);
         for now in [6, 15, 16] {
-            waits.see(now * second, &both, &only);
+            waits.observe(now * second, &both, &only);
             assert_eq!(waits.check().is_ok(), now <= 15, "{now}");
         }
         let mut waits = LeaderWaits::since(5 * second);
-        waits.see(60 * second, &only, &only);
-        waits.see(70 * second, &only, &none);
+        waits.observe(60 * second, &only, &only);
+        waits.observe(70 * second, &only, &none);
         // The partition had a leader in between, so the wait starts anew.
-        waits.see(71 * second, &none, &none);
-        waits.see(79 * second, &only, &none);
+        waits.observe(71 * second, &none, &none);
+        waits.observe(79 * second, &only, &none);
         waits.check().unwrap();
-        waits.see(82 * second, &only, &none);
+        waits.observe(82 * second, &only, &none);
         assert!(waits.check().unwrap_err().what.contains("11.0 s until t-0"));
     }
 

@@ -1,4 +1,4 @@
-//! I21: a request is served only with a login and rights that hold, and is not refused with them.
+//! I21: a request is served if and only if its login is valid and its user has the permission.
 //! Acknowledged changes of users and access rules survive. Source: hazard 49 in hazards.md, KIP-11.
 //!
 //! Checks the requests of guests and the administrator's lists.
@@ -10,17 +10,17 @@
 //! A change without an outcome may take effect at any time, and one that has failed never does.
 
 use super::{Check, Invariant, Observation, named};
-use crate::history::{AccessRule, AccessSetting, Admission, Event, EventKind, Outcome, Right};
+use crate::history::{AccessDecision, AccessRule, AccessSetting, Event, EventKind, Outcome, Permission};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 named!("I21-access");
 
-/// Since when all running nodes have had each metadata index. Ascending in both.
+/// For each metadata index, the time since which all running nodes have applied it. Both values ascend.
 #[derive(Debug, Default)]
-struct Spread(Vec<(u64, u64)>);
+struct MetadataPropagation(Vec<(u64, u64)>);
 
-impl Spread {
+impl MetadataPropagation {
     /// `lowest`: the lowest index of any running node.
     fn observe(&mut self, now_us: u64, lowest: u64) {
         // A node that restarts, or that is new, may begin with older metadata.
@@ -89,7 +89,7 @@ struct User {
 struct Request {
     user: Arc<str>,
     password: u32,
-    right: Right,
+    permission: Permission,
     asked_us: u64,
 }
 
@@ -99,7 +99,7 @@ pub struct Access {
     /// The user of each change without an outcome.
     open: BTreeMap<u64, Arc<str>>,
     requests: BTreeMap<u64, Request>,
-    spread: Spread,
+    spread: MetadataPropagation,
     newest_index: u64,
 }
 
@@ -127,10 +127,10 @@ impl Access {
         user.rules.values_mut().for_each(|rule| rule.ended(number, outcome, now));
     }
 
-    /// Whether a right may have been granted and may have been missing during a request.
-    fn grants(&self, user: &User, right: Right, asked_us: u64) -> (bool, bool) {
+    /// Whether a permission may have been granted and may have been missing during a request.
+    fn grants(&self, user: &User, permission: Permission, asked_us: u64) -> (bool, bool) {
         let values = |allows| -> BTreeSet<bool> {
-            let rule = user.rules.get(&AccessRule { right, allows });
+            let rule = user.rules.get(&AccessRule { right: permission, allows });
             rule.map_or([false].into(), |rule| rule.possible(|at| self.is_known(at, asked_us)).collect())
         };
         let allowed = values(true);
@@ -146,26 +146,28 @@ impl Access {
         self.spread.known_since(index).is_some_and(|since_us| since_us < asked_us)
     }
 
-    fn answered(&mut self, number: u64, response: &Admission) -> Check {
+    fn check_response(&mut self, number: u64, response: &AccessDecision) -> Check {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
-        let Request { user: name, password, right, asked_us } = &request;
+        let Request { user: name, password, permission, asked_us } = &request;
         let this = &*self;
         let unknown_user = User::default();
         let user = this.users.get(name).unwrap_or(&unknown_user);
         let passwords: BTreeSet<Option<u32>> =
             user.password.possible(|at| this.is_known(at, *asked_us)).collect();
-        let (may_be_granted, may_be_missing) = this.grants(user, *right, *asked_us);
+        let (may_be_granted, may_be_missing) = this.grants(user, *permission, *asked_us);
         let wrong = match response {
-            Admission::Served if !passwords.contains(&Some(*password)) => {
+            AccessDecision::Served if !passwords.contains(&Some(*password)) => {
                 "the user was removed or has another password"
             }
-            Admission::Served if !may_be_granted => "the user lacks the right",
-            Admission::LoginRefused(_) if passwords == [Some(*password)].into() => "the password is valid",
-            Admission::Denied(_) if !may_be_missing => "the user has the right",
+            AccessDecision::Served if !may_be_granted => "the user lacks the right",
+            AccessDecision::LoginRefused(_) if passwords == [Some(*password)].into() => {
+                "the password is valid"
+            }
+            AccessDecision::Denied(_) if !may_be_missing => "the user has the right",
             _ => return Ok(()),
         };
         violated(format!(
-            "request {number} of {name} with password {password}, to {right:?}, asked at {asked_us} µs, was \
+            "request {number} of {name} with password {password}, to {permission:?}, asked at {asked_us} µs, was \
              answered with {response:?}, but every node knew that {wrong}; {user:?}"
         ))
     }
@@ -215,13 +217,15 @@ impl Invariant for Access {
             EventKind::AccessListed { users, rules, asked_us, .. } => {
                 return self.listed(users, rules, *asked_us);
             }
-            EventKind::AccessRequest { request, user, password, right, .. } => {
+            EventKind::AccessRequest { request, user, password, right: permission, .. } => {
                 let user = user.clone();
                 let password = *password;
-                let right = *right;
-                self.requests.insert(*request, Request { user, password, right, asked_us: event.at_us });
+                let permission = *permission;
+                self.requests.insert(*request, Request { user, password, permission, asked_us: event.at_us });
             }
-            EventKind::AccessAnswer { request, response, .. } => return self.answered(*request, response),
+            EventKind::AccessAnswer { request, answer: response, .. } => {
+                return self.check_response(*request, response);
+            }
             _ => {}
         }
         Ok(())
@@ -245,8 +249,8 @@ mod tests {
     use super::super::testkit::{READER, TestBench, WRITER, assert_violation};
     use super::*;
 
-    const READ: AccessRule = AccessRule { right: Right::Read, allows: true };
-    const NO_READING: AccessRule = AccessRule { right: Right::Read, allows: false };
+    const READ: AccessRule = AccessRule { right: Permission::Read, allows: true };
+    const NO_READING: AccessRule = AccessRule { right: Permission::Read, allows: false };
 
     fn bench() -> TestBench {
         TestBench::new(|_| Box::new(Access::default()))
@@ -281,40 +285,42 @@ mod tests {
         set_except(bench, change, setting, &[]);
     }
 
-    fn ask(bench: &mut TestBench, password: u32, response: Admission) -> Check {
+    fn ask(bench: &mut TestBench, password: u32, response: AccessDecision) -> Check {
         let session = READER;
         let request = bench.now_us;
         let user = "guest-1".into();
-        let right = Right::Read;
-        bench.record(EventKind::AccessRequest { session, request, user, password, right }).unwrap();
+        let permission = Permission::Read;
+        bench
+            .record(EventKind::AccessRequest { session, request, user, password, right: permission })
+            .unwrap();
         bench.step().unwrap();
-        bench.record(EventKind::AccessAnswer { session, request, response })
+        bench.record(EventKind::AccessAnswer { session, request, answer: response })
     }
 
-    fn refused() -> Admission {
-        Admission::LoginRefused(String::new())
+    fn refused() -> AccessDecision {
+        AccessDecision::LoginRefused(String::new())
     }
 
-    fn denied() -> Admission {
-        Admission::Denied(String::new())
+    fn denied() -> AccessDecision {
+        AccessDecision::Denied(String::new())
     }
 
     #[test]
-    fn requests_are_served_with_a_valid_password_and_right_only() {
+    fn requests_are_served_with_a_valid_password_and_permission_only() {
         let mut bench = bench();
-        assert_violation(ask(&mut bench, 1, Admission::Served), "the user was removed or");
+        assert_violation(ask(&mut bench, 1, AccessDecision::Served), "the user was removed or");
         set(&mut bench, 1, AccessSetting::Password(Some(1)));
         ask(&mut bench, 1, denied()).unwrap();
-        assert_violation(ask(&mut bench, 1, Admission::Served), "the user lacks the right");
+        assert_violation(ask(&mut bench, 1, AccessDecision::Served), "the user lacks the right");
         assert_violation(ask(&mut bench, 1, refused()), "the password is valid");
         set(&mut bench, 2, AccessSetting::Rule(READ, true));
-        ask(&mut bench, 1, Admission::Served).unwrap();
+        ask(&mut bench, 1, AccessDecision::Served).unwrap();
         assert_violation(ask(&mut bench, 1, denied()), "the user has the right");
         set(&mut bench, 3, AccessSetting::Password(Some(2)));
         ask(&mut bench, 1, refused()).unwrap();
-        assert_violation(ask(&mut bench, 1, Admission::Served), "has another password");
+        assert_violation(ask(&mut bench, 1, AccessDecision::Served), "has another password");
         set(&mut bench, 4, AccessSetting::Rule(NO_READING, true));
-        assert_violation(ask(&mut bench, 2, Admission::Served), "the user lacks the right");
+        assert_violation(ask(&mut bench, 2, AccessDecision::Served), "the user lacks the right");
     }
 
     #[test]
@@ -322,7 +328,7 @@ mod tests {
         let mut bench = bench();
         set(&mut bench, 1, AccessSetting::Password(Some(1)));
         set_except(&mut bench, 2, AccessSetting::Rule(READ, true), &[3]);
-        ask(&mut bench, 1, Admission::Served).unwrap();
+        ask(&mut bench, 1, AccessDecision::Served).unwrap();
         ask(&mut bench, 1, denied()).unwrap();
         bench.publish();
         bench.step().unwrap();
@@ -338,7 +344,7 @@ mod tests {
         end(&mut bench, 2, Outcome::Unknown("timed out".to_owned()));
         set(&mut bench, 3, AccessSetting::Rule(READ, false));
         ask(&mut bench, 1, denied()).unwrap();
-        ask(&mut bench, 1, Admission::Served).unwrap();
+        ask(&mut bench, 1, AccessDecision::Served).unwrap();
     }
 
     #[test]

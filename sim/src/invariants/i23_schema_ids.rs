@@ -5,7 +5,7 @@
 //! without a response.
 
 use super::{Check, Invariant, named};
-use crate::history::registry::{Reply, Request};
+use crate::history::registry::{RegistryResponse, Request};
 use crate::history::{Attempt, Event, EventKind, Outcome};
 use std::collections::BTreeMap;
 
@@ -38,13 +38,13 @@ impl Invariant for SchemaIds {
             EventKind::RegistryAnswer { call, outcome, .. } => match (self.open.remove(call), outcome) {
                 (
                     Some(Request::Write { attempt, id, registered: true }),
-                    Outcome::Acknowledged(Reply::InvalidRecord(why)),
+                    Outcome::Acknowledged(RegistryResponse::InvalidRecord(why)),
                 ) => violated(format!(
                     "{attempt:?} of request {call} has the registered id {id:?}, and was refused: {why}"
                 )),
                 (
                     Some(Request::Write { attempt, id, registered: false }),
-                    Outcome::Acknowledged(Reply::Done),
+                    Outcome::Acknowledged(RegistryResponse::Done),
                 ) => violated(format!(
                     "{attempt:?} of request {call} has the wrong id {id:?}, and was acknowledged"
                 )),
@@ -67,7 +67,7 @@ mod tests {
     use crate::invariants::testkit::{READER, WRITER, tp};
 
     /// Whether the response to a write, and then a read of its record, are accepted.
-    fn accepted(registered: bool, outcome: Outcome<Reply>) -> [bool; 2] {
+    fn accepted(registered: bool, outcome: Outcome<RegistryResponse>) -> [bool; 2] {
         let mut invariant = SchemaIds::default();
         let mut record = |kind| invariant.event(&Event { at_us: 0, kind }).is_ok();
         let request = Request::Write { attempt: Attempt(5), id: Some(7), registered };
@@ -88,15 +88,21 @@ mod tests {
 
     #[test]
     fn a_registered_id_may_fail_but_is_never_called_invalid() {
-        assert_eq!(accepted(true, Outcome::Acknowledged(Reply::Done)), [true, true]);
+        assert_eq!(accepted(true, Outcome::Acknowledged(RegistryResponse::Done)), [true, true]);
         assert!(accepted(true, Outcome::Failed("no leader".to_owned()))[0]);
-        assert!(!accepted(true, Outcome::Acknowledged(Reply::InvalidRecord("unknown id".to_owned())))[0]);
+        assert!(
+            !accepted(true, Outcome::Acknowledged(RegistryResponse::InvalidRecord("unknown id".to_owned())))
+                [0]
+        );
     }
 
     #[test]
     fn a_wrong_id_is_neither_acknowledged_nor_stored() {
-        assert_eq!(accepted(false, Outcome::Acknowledged(Reply::Done)), [false, false]);
+        assert_eq!(accepted(false, Outcome::Acknowledged(RegistryResponse::Done)), [false, false]);
         assert_eq!(accepted(false, Outcome::Unknown("no answer".to_owned())), [true, false]);
-        assert!(accepted(false, Outcome::Acknowledged(Reply::InvalidRecord("unknown id".to_owned())))[0]);
+        assert!(
+            accepted(false, Outcome::Acknowledged(RegistryResponse::InvalidRecord("unknown id".to_owned())))
+                [0]
+        );
     }
 }

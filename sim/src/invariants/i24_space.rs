@@ -1,6 +1,6 @@
-//! I24: space is never promised twice. The copies that the cluster starts on its own towards one disk fit there
-//! together, they never fill it so that it refuses records, and a copy without room costs no replica. Source: hazard 38
-//! in hazards.md; Cruise Control's `DiskCapacityGoal`.
+//! I24: disk space is never reserved twice. The copies that the cluster starts automatically towards one disk fit there
+//! together. They never fill the disk so far that it refuses records. A copy that lacks space does not cost the
+//! partition a replica. Source: hazard 38 in hazards.md; Cruise Control's `DiskCapacityGoal`.
 //!
 //! Not a [`super::Invariant`], because the controller plans with what nodes have told it, and faults make that
 //! arbitrarily old. The condition `small-disks` feeds it while one node is lost or drained and nothing else fails.
@@ -30,7 +30,7 @@ pub struct DiskUse {
 
 /// Follows the copies to all disks.
 #[derive(Debug, Default)]
-pub struct Promises {
+pub struct SpaceReservations {
     partitions: BTreeMap<Tp, Partition>,
     disks: BTreeMap<u64, Target>,
 }
@@ -54,13 +54,13 @@ struct Target {
     unknown: Option<i64>,
 }
 
-impl Promises {
-    /// Takes in a sample. `shrinking`: partitions whose files may be larger than their logs, because retention or
+impl SpaceReservations {
+    /// Checks a sample. `shrinking`: partitions whose files may be larger than their logs, because retention or
     /// compaction is at work.
     ///
     /// # Errors
     /// The first violation.
-    pub fn see(
+    pub fn observe(
         &mut self,
         now_us: u64,
         image: &ImageView,
@@ -140,7 +140,7 @@ mod tests {
     /// Two partitions, in sync on nodes 1 and 2. Node 3 has room for one of them.
     #[derive(Default)]
     struct Bench {
-        promises: Promises,
+        reservations: SpaceReservations,
         image: ImageView,
         disks: BTreeMap<u64, DiskUse>,
     }
@@ -154,7 +154,7 @@ mod tests {
                 bench.write(2, partition, SIZE);
                 bench.place(partition, &[1, 2]);
             }
-            bench.see().unwrap();
+            bench.observe().unwrap();
             bench
         }
 
@@ -179,8 +179,8 @@ mod tests {
             self.image.partitions.insert(Tp::new("t", partition), Arc::new(view));
         }
 
-        fn see(&mut self) -> Check {
-            self.promises.see(0, &self.image, &self.disks, &BTreeSet::new())
+        fn observe(&mut self) -> Check {
+            self.reservations.observe(0, &self.image, &self.disks, &BTreeSet::new())
         }
     }
 
@@ -188,31 +188,31 @@ mod tests {
     fn copies_that_fit_only_one_by_one_are_a_violation() {
         let mut bench = Bench::new();
         bench.place(0, &[1, 2, 3]);
-        bench.see().unwrap();
+        bench.observe().unwrap();
         bench.place(1, &[1, 2, 3]);
-        assert!(bench.see().unwrap_err().what.contains("200 more bytes"));
+        assert!(bench.observe().unwrap_err().what.contains("200 more bytes"));
     }
 
     #[test]
     fn clients_may_fill_a_disk_but_copies_may_not() {
         let mut bench = Bench::new();
         bench.place(0, &[1, 2, 3]);
-        bench.see().unwrap();
+        bench.observe().unwrap();
         bench.write(1, 0, SIZE);
         bench.write(3, 0, 2 * SIZE);
-        bench.see().unwrap();
+        bench.observe().unwrap();
         bench.write(3, 0, SIZE);
-        assert!(bench.see().unwrap_err().what.contains("filled the disk of node 3"));
+        assert!(bench.observe().unwrap_err().what.contains("filled the disk of node 3"));
     }
 
     #[test]
     fn a_copy_that_is_given_up_must_not_cost_a_replica() {
         let mut bench = Bench::new();
         bench.place(0, &[1, 2, 3]);
-        bench.see().unwrap();
+        bench.observe().unwrap();
         bench.place(0, &[1, 2]);
-        bench.see().unwrap();
+        bench.observe().unwrap();
         bench.place(0, &[1]);
-        assert!(bench.see().unwrap_err().what.contains("had 2 replicas"));
+        assert!(bench.observe().unwrap_err().what.contains("had 2 replicas"));
     }
 }

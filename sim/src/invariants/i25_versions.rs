@@ -1,4 +1,4 @@
-//! I25: no node meets metadata that its release does not know. The cluster uses a metadata version only when every
+//! I25: no node receives metadata that its release does not know. The cluster uses a metadata version only when every
 //! node supports it, and the metadata holds nothing of a later version. Source: hazard 48 in hazards.md; KIP-584.
 //!
 //! Checks the image of each node after each step, against the release that each node ran when it was last seen. A node

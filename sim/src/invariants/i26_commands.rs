@@ -1,4 +1,4 @@
-//! I26: no command ends in silence. It returns within its deadline with success, a refusal that says why, or an
+//! I26: every command reports its outcome. It returns within its deadline with success, a refusal that says why, or an
 //! unknown outcome. A refusal or a dry run changes nothing, and a command that cannot be right is not accepted. Source:
 //! hazards 14 and 34 in hazards.md; the SDK's promise for `Error::may_have_happened`.
 //!
@@ -6,9 +6,9 @@
 //! that asked for it were refused or were dry runs. Any other command explains it for the rest of the run, even one
 //! that has succeeded: an attempt that the SDK gave up may arrive late.
 //!
-//! Accepted moves must end, too. That takes a cluster without faults, so the condition polls [`moves_ended`].
+//! Accepted moves must end, too. That needs a cluster without faults, so the condition polls [`moves_ended`].
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::commands::{Command, Invocation};
 use crate::history::{Event, EventKind, Outcome, Tp};
@@ -71,7 +71,7 @@ struct Causes {
 }
 
 pub struct Commands {
-    ledger: Shared,
+    ledger: SharedLedger,
     image: Arc<ImageView>,
     /// Calls without an outcome, each with its deadline.
     open: BTreeMap<u64, (Invocation, u64)>,
@@ -79,7 +79,7 @@ pub struct Commands {
 }
 
 impl Commands {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Commands { ledger, image: Arc::default(), open: BTreeMap::new(), changes: BTreeMap::new() }
     }
 

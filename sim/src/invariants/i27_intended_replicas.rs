@@ -1,6 +1,6 @@
-//! I27: a partition is to have as many replicas as a command asked for, and its effective `min.insync.replicas` does
-//! not fall unless a command asked for less. Source: hazards 14 and 21 in hazards.md; Kafka's `StripedReplicaPlacer`,
-//! for which brokers that are away count.
+//! I27: a partition's intended number of replicas is one that a command asked for, and its effective
+//! `min.insync.replicas` does not fall unless a command asked for less. Source: hazards 14 and 21 in hazards.md;
+//! Kafka's `StripedReplicaPlacer`, for which brokers that are away count.
 //!
 //! Checks the newest metadata of the topics that the operator's client creates. Every command counts from its start,
 //! unless it is refused. [`super::i19_liveness::restored`] checks that the replicas exist in the end.
@@ -13,7 +13,7 @@
 //! * A copy is abandoned for lack of space while the replica that it was to replace is being drained.
 //! * `replace-node` gives up a replica whose node has just come back, or was being drained already.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::history::commands::{Command, Invocation};
 use crate::history::{Event, EventKind, Outcome, Tp};
@@ -28,16 +28,16 @@ const DEFAULT_REPLICAS: usize = 3;
 
 /// The numbers that commands have asked for, by call.
 #[derive(Debug, Default)]
-struct Requests {
+struct RequestedCounts {
     replicas: BTreeMap<u64, usize>,
     /// 0 for a topic that is created without a minimum of its own.
     minimums: BTreeMap<u64, usize>,
 }
 
 pub struct IntendedReplicas {
-    ledger: Shared,
+    ledger: SharedLedger,
     image: Arc<ImageView>,
-    topics: BTreeMap<Arc<str>, Requests>,
+    topics: BTreeMap<Arc<str>, RequestedCounts>,
     /// Fewest registered nodes since the first topic was asked for.
     fewest_nodes: usize,
     /// Calls that may have replaced a node that has lost its disk.
@@ -45,7 +45,7 @@ pub struct IntendedReplicas {
 }
 
 impl IntendedReplicas {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         let (image, topics, replacements) = Default::default();
         IntendedReplicas { ledger, image, topics, fewest_nodes: usize::MAX, replacements }
     }
@@ -74,7 +74,7 @@ impl IntendedReplicas {
     }
 
     /// Partitions of the operator's topics, each with its intended number of replicas.
-    fn partitions(&self) -> impl Iterator<Item = (&Tp, usize, &Requests)> {
+    fn partitions(&self) -> impl Iterator<Item = (&Tp, usize, &RequestedCounts)> {
         self.image
             .intended
             .iter()

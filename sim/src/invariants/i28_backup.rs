@@ -5,7 +5,7 @@
 //!
 //! * Each backup ends beyond every record that was acknowledged with acks=all before it began, and not before a
 //!   committed offset in it. It starts no later than deletions allow.
-//! * The bucket has each offset that a backup has left to it.
+//! * The bucket has each offset that a backup has left out because it is tiered.
 //! * A restored log has the bounds of the backup. Between them it has every record that was acknowledged or that
 //!   the first cluster still has, with the same offset, content and timestamp, and no other.
 //! * A [fact](Facts) that did not change during the backup is restored as it was. A number that changed lies
@@ -16,10 +16,10 @@
 //!   gaps. A fault or a change of the partition must explain that.
 //! * The bucket may know a later start and a later end of a tiered partition. If that start is beyond the end of the
 //!   backup, the records between the two may be missing, provided that the first cluster has deleted them.
-//! * An unclean election in the first cluster voids the promises about its doubtful offsets. After one in the new cluster,
-//!   the end of the log may be missing.
+//! * An unclean election in the first cluster voids the guarantees for its doubtful offsets. After one in the new
+//!   cluster, the end of the log may be missing.
 //! * Retention may raise a log start in the first cluster, and a new leader may have a lower one.
-//! * The new cluster appends the letters of open jobs that are dead, or whose records were aborted or deleted.
+//! * The new cluster appends the dead letters of open jobs that are dead, or whose records were aborted or deleted.
 //! * A restore may raise `retention.bytes`, so that it deletes nothing.
 //! * In a compacted topic, a later record of the same key replaces a record, even one that is doubtful or in a gap.
 //! * Nodes report the intended replicas without asking a majority, so the number at a node that lags counts too.
@@ -60,9 +60,9 @@ pub struct StoredRecord {
     pub timestamp_ms: i64,
 }
 
-/// What the clients of the first cluster were told about one partition.
+/// The guarantees that clients of the first cluster have received for one partition.
 #[derive(Debug, Default)]
-pub struct Promises {
+pub struct Guarantees {
     /// The attempt at each offset, with the time of its first acknowledgement.
     acknowledged: BTreeMap<i64, (Attempt, u64)>,
     failed: BTreeSet<Attempt>,
@@ -70,7 +70,7 @@ pub struct Promises {
     deletable_below: i64,
 }
 
-impl Promises {
+impl Guarantees {
     /// Notes that the records below an offset were deleted on purpose, by other means than DeleteRecords.
     pub fn allow_deletion(&mut self, below: i64) {
         self.deletable_below = self.deletable_below.max(below);
@@ -83,9 +83,9 @@ impl Promises {
     }
 }
 
-/// Collects the promises of all partitions.
-pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
-    let mut all = BTreeMap::<Tp, Promises>::new();
+/// Collects the guarantees of all partitions.
+pub fn guarantees(history: &[Event]) -> BTreeMap<Tp, Guarantees> {
+    let mut all = BTreeMap::<Tp, Guarantees>::new();
     let mut sent = BTreeMap::new();
     for event in history {
         match &event.kind {
@@ -98,11 +98,11 @@ pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
             }
             EventKind::Sent { attempt, outcome, .. } => {
                 let Some(&(tp, acks)) = sent.get(attempt) else { continue };
-                let promises = all.entry(tp.clone()).or_default();
+                let guarantees = all.entry(tp.clone()).or_default();
                 if let (Outcome::Acknowledged(Some(offset)), Acks::All) = (outcome, acks) {
-                    promises.acknowledged.entry(*offset).or_insert((*attempt, event.at_us));
+                    guarantees.acknowledged.entry(*offset).or_insert((*attempt, event.at_us));
                 } else if matches!(outcome, Outcome::Failed(_)) {
-                    promises.failed.insert(*attempt);
+                    guarantees.failed.insert(*attempt);
                 }
             }
             EventKind::DeleteRecords { tp, before, .. } => {
@@ -117,21 +117,21 @@ pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
 
 /// A partition of the first cluster at the end of the run.
 #[derive(Debug)]
-pub struct Original {
+pub struct OriginalPartition {
     pub tp: Tp,
     pub settings: TopicSettings,
-    pub promises: Promises,
+    pub guarantees: Guarantees,
     pub log: Log,
     /// Offsets that an unclean election may have lost or given to other records.
     pub doubtful: Range<i64>,
 }
 
-impl Original {
+impl OriginalPartition {
     /// Checks the bounds that a backup reports. `committed`: the largest offset of a group in that backup.
     pub fn check_backup(&self, begun_us: u64, bounds: &Range<i64>, committed: i64) -> Check {
         let has = format!("the backup that began at {begun_us} µs has the offsets {bounds:?} of {}", self.tp);
         let is_certain = |offset: i64| !self.doubtful.contains(&offset);
-        let mut beyond = self.promises.acknowledged.range(bounds.end..);
+        let mut beyond = self.guarantees.acknowledged.range(bounds.end..);
         if let Some((offset, (attempt, at_us))) =
             beyond.find(|(offset, (_, at_us))| *at_us < begun_us && is_certain(**offset))
         {
@@ -145,7 +145,7 @@ impl Original {
         if committed > bounds.end && is_certain(committed) {
             return violated(format!("{has}, and the committed offset {committed}"));
         }
-        let deletable = self.promises.deletable_below;
+        let deletable = self.guarantees.deletable_below;
         if bounds.start > deletable && self.settings.retention_bytes.is_none() {
             return violated(format!("{has}, but only those below {deletable} were deleted"));
         }
@@ -157,17 +157,17 @@ impl Original {
         self.check_records_except(start, restored, &[])
     }
 
-    /// Like [`Original::check_records`], but the records in `gaps` may be missing.
+    /// Like [`OriginalPartition::check_records`], but the records in `gaps` may be missing.
     pub fn check_records_except(&self, start: i64, restored: &Log, gaps: &[Range<i64>]) -> Check {
-        let Original { tp, settings, promises, log, doubtful } = self;
-        let key_of = |attempt: Option<Attempt>| promises.keys.get(&attempt?).filter(|_| settings.compacted);
+        let OriginalPartition { tp, settings, guarantees, log, doubtful } = self;
+        let key_of = |attempt: Option<Attempt>| guarantees.keys.get(&attempt?).filter(|_| settings.compacted);
         let mut last_of_key = BTreeMap::new();
         for (offset, record) in &restored.records {
             let original = log.records.get(offset);
             let may_be_gone = *offset < log.bounds.start || settings.compacted;
             // With `dedup.key`, an attempt is repeated after it has failed.
             let has_failed =
-                !settings.keyed && record.attempt.is_some_and(|one| promises.failed.contains(&one));
+                !settings.keyed && record.attempt.is_some_and(|one| guarantees.failed.contains(&one));
             let differs = original.map_or(!may_be_gone, |original| original != record);
             if has_failed || differs && !doubtful.contains(offset) {
                 return violated(format!(
@@ -184,7 +184,7 @@ impl Original {
         }
         let range = start.max(restored.bounds.start)..restored.bounds.end;
         let acknowledged =
-            promises.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
+            guarantees.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
         let kept = log.records.iter().map(|(offset, record)| (offset, record.attempt));
         for (offset, attempt) in acknowledged.chain(kept).filter(|(offset, _)| range.contains(offset)) {
             if excused.iter().any(|range| range.contains(offset)) {
@@ -203,16 +203,16 @@ impl Original {
 
     /// The keys that have a record in one of these ranges, or may have one at an unknown offset.
     fn keys_within(&self, ranges: &[Range<i64>]) -> BTreeSet<&u32> {
-        let mut elsewhere = self.promises.failed.clone();
+        let mut elsewhere = self.guarantees.failed.clone();
         let acknowledged =
-            self.promises.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
+            self.guarantees.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
         let kept = self.log.records.iter().map(|(offset, record)| (offset, record.attempt));
         for (offset, attempt) in acknowledged.chain(kept) {
             if !ranges.iter().any(|range| range.contains(offset)) {
                 elsewhere.extend(attempt);
             }
         }
-        self.promises
+        self.guarantees
             .keys
             .iter()
             .filter(|(attempt, _)| !elsewhere.contains(*attempt))
@@ -223,7 +223,7 @@ impl Original {
 
 /// The metadata of the first cluster from the start of a backup on.
 #[derive(Clone, Debug, Default)]
-pub struct States {
+pub struct MetadataStates {
     newest_index: u64,
     /// Each state that was the newest.
     newest: Vec<Facts>,
@@ -231,8 +231,8 @@ pub struct States {
     seen: BTreeSet<u64>,
 }
 
-impl States {
-    pub fn see(&mut self, views: &BTreeMap<u64, NodeView>) {
+impl MetadataStates {
+    pub fn observe(&mut self, views: &BTreeMap<u64, NodeView>) {
         for view in views.values().filter(|view| self.seen.insert(view.image.index)) {
             if view.image.index > self.newest_index {
                 self.newest_index = view.image.index;
@@ -246,7 +246,7 @@ impl States {
     /// Forgets all but the newest state.
     pub fn restart(&mut self) {
         let newest = Vec::from_iter(self.newest.pop());
-        *self = States { newest_index: self.newest_index, newest, ..States::default() };
+        *self = MetadataStates { newest_index: self.newest_index, newest, ..MetadataStates::default() };
     }
 
     /// Compares the facts of the restored cluster, except those whose description begins with one of `excused`.
@@ -283,13 +283,13 @@ mod tests {
     }
 
     /// Offset N was acknowledged at N µs, and offset 0 was deleted later.
-    fn original() -> Original {
+    fn original() -> OriginalPartition {
         let acknowledged = (0..3).map(|at| (at as i64, (Attempt(at), at))).collect();
-        let promises = Promises { acknowledged, deletable_below: 1, ..Promises::default() };
-        Original {
+        let guarantees = Guarantees { acknowledged, deletable_below: 1, ..Guarantees::default() };
+        OriginalPartition {
             tp: Tp::new("t", 0),
             settings: TopicSettings::durable(1, 3),
-            promises,
+            guarantees,
             log: log(1..4, &[1, 2]),
             doubtful: 0..0,
         }
@@ -313,7 +313,7 @@ mod tests {
         let mut changed = log(1..3, &[1, 2]);
         changed.records.get_mut(&2).unwrap().timestamp_ms = 1;
         original.check_records(1, &changed).unwrap_err();
-        original.promises.keys = [(Attempt(0), 7), (Attempt(2), 7)].into();
+        original.guarantees.keys = [(Attempt(0), 7), (Attempt(2), 7)].into();
         original.check_records(0, &log(0..3, &[1, 2])).unwrap_err();
         original.settings.compacted = true;
         original.check_records(0, &log(0..3, &[1, 2])).unwrap();
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn an_unclean_election_or_a_gap_excuses_only_its_own_offsets() {
-        let unclean = Original { doubtful: 2..4, ..original() };
+        let unclean = OriginalPartition { doubtful: 2..4, ..original() };
         unclean.check_backup(3, &(1..2), 0).unwrap();
         unclean.check_backup(3, &(1..1), 0).unwrap_err();
         unclean.check_records(1, &log(1..3, &[1])).unwrap();
@@ -343,7 +343,10 @@ mod tests {
         let facts = |flush: &str, offset: &str| {
             Facts::from([("flush".to_owned(), flush.to_owned()), ("offset".to_owned(), offset.to_owned())])
         };
-        let states = States { newest: vec![facts("ack", "5"), facts("ack", "9")], ..States::default() };
+        let states = MetadataStates {
+            newest: vec![facts("ack", "5"), facts("ack", "9")],
+            ..MetadataStates::default()
+        };
         states.check(&facts("ack", "7"), &[]).unwrap();
         states.check(&facts("ack", "4"), &["offset".to_owned()]).unwrap();
         for wrong in [facts("ack", "4"), facts("ack", "10"), facts("os", "5"), Facts::new()] {
@@ -354,9 +357,9 @@ mod tests {
     #[test]
     fn a_doubtful_or_missing_record_of_a_compacted_topic_excuses_only_its_key() {
         for (doubtful, gap) in [(2..4, 0..0), (0..0, 2..4)] {
-            let mut original = Original { doubtful, ..original() };
+            let mut original = OriginalPartition { doubtful, ..original() };
             original.settings.compacted = true;
-            original.promises.keys = [(Attempt(0), 7), (Attempt(1), 8), (Attempt(2), 7)].into();
+            original.guarantees.keys = [(Attempt(0), 7), (Attempt(1), 8), (Attempt(2), 7)].into();
             let gaps = [gap];
             original.check_records_except(0, &log(0..3, &[1]), &gaps).unwrap();
             original.check_records_except(0, &log(0..3, &[0]), &gaps).unwrap_err();

@@ -11,10 +11,10 @@
 //! * Records without a good [copy](crate::copies) of themselves or of their marker.
 //! * In a compacted topic, a record with a later record of its key that is *committed* or undecided.
 
-use super::ledger::{Ledger, Shared};
+use super::ledger::{Ledger, SharedLedger};
 use super::transaction_ledger::WriteState;
 use super::{Check, Invariant, Observation, named};
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::history::{Attempt, Event, EventKind, Session, Tp};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,14 +24,14 @@ named!("I29-atomic");
 /// One read: the reader, the range that it passed, and the offsets of its records.
 type Read = (Session, Range<i64>, Vec<i64>);
 
-pub struct Atomic {
-    ledger: Shared,
+pub struct Atomicity {
+    ledger: SharedLedger,
     reads: BTreeMap<Tp, Vec<Read>>,
 }
 
-impl Atomic {
-    pub fn new(ledger: Shared) -> Self {
-        Atomic { ledger, reads: BTreeMap::new() }
+impl Atomicity {
+    pub fn new(ledger: SharedLedger) -> Self {
+        Atomicity { ledger, reads: BTreeMap::new() }
     }
 }
 
@@ -68,13 +68,15 @@ fn torn(ledger: &Ledger, attempt: Attempt, how: &str) -> Check {
     ))
 }
 
-impl Invariant for Atomic {
+impl Invariant for Atomicity {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn event(&mut self, event: &Event) -> Check {
-        if let EventKind::Transactional { session, step: Step::Read { tp, range, records } } = &event.kind {
+        if let EventKind::Transactional { session, step: TransactionStep::Read { tp, range, records } } =
+            &event.kind
+        {
             let offsets = records.iter().map(|(offset, _)| *offset).collect();
             self.reads.entry(tp.clone()).or_default().push((*session, range.clone(), offsets));
         }
@@ -110,7 +112,7 @@ mod tests {
 
     /// Transaction 1 has the attempts 10 and 11 at the offsets 0 and 1.
     fn bench(settings: TopicSettings, outcome: Outcome<()>) -> TestBench {
-        let mut bench = TestBench::of(settings, |ledger| Box::new(Atomic::new(ledger)));
+        let mut bench = TestBench::of(settings, |ledger| Box::new(Atomicity::new(ledger)));
         bench.write_in(1, 10, 0).unwrap();
         bench.write_in(1, 11, 1).unwrap();
         bench.end(1, true, outcome).unwrap();

@@ -6,19 +6,19 @@
 //!
 //! At offsets that an unclean election has left undecided, only the origin of a record is checked.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, named};
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::history::{Attempt, Event, EventKind, Outcome, Session, Tp};
 
 named!("I30-aborted-read");
 
 pub struct AbortedRead {
-    ledger: Shared,
+    ledger: SharedLedger,
 }
 
 impl AbortedRead {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         AbortedRead { ledger }
     }
 
@@ -49,10 +49,10 @@ impl Invariant for AbortedRead {
     fn event(&mut self, event: &Event) -> Check {
         let EventKind::Transactional { session, step } = &event.kind else { return Ok(()) };
         match step {
-            Step::Read { tp, records, .. } => {
+            TransactionStep::Read { tp, records, .. } => {
                 records.iter().try_for_each(|(offset, attempt)| self.read(*session, tp, *offset, *attempt))
             }
-            Step::Ended { transaction, commit: true, outcome: Outcome::Failed(why) } => {
+            TransactionStep::Ended { transaction, commit: true, outcome: Outcome::Failed(why) } => {
                 match self.ledger.borrow().transactions.transactions[transaction].first_read {
                     Some((reader, attempt)) => violated(format!(
                         "the commit of {transaction} was refused ({why}), but {reader:?} has read its {attempt:?}"
@@ -96,10 +96,13 @@ mod tests {
     fn a_commit_is_not_refused_after_its_records_were_read() {
         let mut bench = bench();
         let transaction = Transaction(1);
-        bench.take(WRITER, Step::Ends { transaction, commit: true }).unwrap();
+        bench.take(WRITER, TransactionStep::Ends { transaction, commit: true }).unwrap();
         bench.read_committed(0..2, &[(0, 10)]).unwrap();
-        let refused =
-            Step::Ended { transaction, commit: true, outcome: Outcome::Failed("fenced".to_owned()) };
+        let refused = TransactionStep::Ended {
+            transaction,
+            commit: true,
+            outcome: Outcome::Failed("fenced".to_owned()),
+        };
         assert_violation(bench.take(WRITER, refused), "has read its Attempt(10)");
     }
 

@@ -7,9 +7,9 @@
 //!
 //! Two producers that start at the same time are not compared, because either may have come last.
 
-use super::ledger::{Moment, Shared};
+use super::ledger::{Moment, SharedLedger};
 use super::{Check, Invariant, named};
-use crate::history::transactions::{Step, Transaction};
+use crate::history::transactions::{Transaction, TransactionStep};
 use crate::history::{Event, EventKind, Outcome, Session};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ struct Producer {
 }
 
 pub struct Zombies {
-    ledger: Shared,
+    ledger: SharedLedger,
     producers: BTreeMap<Session, Producer>,
     /// Transactions that a zombie wants to commit, with the zombie and its successor.
     fenced: BTreeMap<Transaction, (Session, Session)>,
 }
 
 impl Zombies {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Zombies { ledger, producers: BTreeMap::new(), fenced: BTreeMap::new() }
     }
 
@@ -71,19 +71,19 @@ impl Invariant for Zombies {
         let EventKind::Transactional { session, step } = &event.kind else { return Ok(()) };
         let now = self.ledger.borrow().now;
         match step {
-            Step::Starts { id } => {
+            TransactionStep::Starts { id } => {
                 let producer = Producer { id: id.clone(), starts: now, started: None, successor: None };
                 self.producers.insert(*session, producer);
             }
-            Step::Started => self.started(*session, now),
-            Step::Ends { transaction, commit: true } => {
+            TransactionStep::Started => self.started(*session, now),
+            TransactionStep::Ends { transaction, commit: true } => {
                 let successor = self.producers.get(session).and_then(|producer| producer.successor);
                 self.fenced.extend(successor.map(|successor| (*transaction, (*session, successor))));
             }
-            Step::Ended { transaction, outcome: Outcome::Acknowledged(()), .. } => {
+            TransactionStep::Ended { transaction, outcome: Outcome::Acknowledged(()), .. } => {
                 self.check(*transaction)?
             }
-            Step::Read { records, .. } => {
+            TransactionStep::Read { records, .. } => {
                 let ledger = self.ledger.borrow();
                 let mut writes =
                     records.iter().filter_map(|(_, one)| ledger.transactions.writes.get(one.as_ref()?));
@@ -102,12 +102,12 @@ mod tests {
 
     const RIVAL: Session = Session(201);
 
-    fn starts(id: &str) -> Step {
-        Step::Starts { id: id.into() }
+    fn starts(id: &str) -> TransactionStep {
+        TransactionStep::Starts { id: id.into() }
     }
 
     /// After these steps `WRITER` has one record in transaction 1.
-    fn bench<const N: usize>(steps: [(Session, Step); N]) -> TestBench {
+    fn bench<const N: usize>(steps: [(Session, TransactionStep); N]) -> TestBench {
         let mut bench = TestBench::new(|ledger| Box::new(Zombies::new(ledger)));
         bench.take(WRITER, starts("a")).unwrap();
         steps.into_iter().for_each(|(session, step)| bench.take(session, step).unwrap());
@@ -117,7 +117,13 @@ mod tests {
 
     #[test]
     fn the_commit_of_a_zombie_is_neither_acknowledged_nor_read() {
-        let fenced = || bench([(WRITER, Step::Started), (RIVAL, starts("a")), (RIVAL, Step::Started)]);
+        let fenced = || {
+            bench([
+                (WRITER, TransactionStep::Started),
+                (RIVAL, starts("a")),
+                (RIVAL, TransactionStep::Started),
+            ])
+        };
         assert_violation(fenced().end(1, true, Outcome::Acknowledged(())), "had taken over the id a");
         fenced().end(1, false, Outcome::Acknowledged(())).unwrap();
         let mut bench = fenced();
@@ -126,11 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn a_rival_with_another_id_no_answer_or_a_simultaneous_start_fences_nobody() {
+    fn a_rival_with_another_id_no_response_or_a_simultaneous_start_fences_nobody() {
         for mut bench in [
-            bench([(WRITER, Step::Started), (RIVAL, starts("b")), (RIVAL, Step::Started)]),
-            bench([(WRITER, Step::Started), (RIVAL, starts("a"))]),
-            bench([(RIVAL, starts("a")), (WRITER, Step::Started), (RIVAL, Step::Started)]),
+            bench([
+                (WRITER, TransactionStep::Started),
+                (RIVAL, starts("b")),
+                (RIVAL, TransactionStep::Started),
+            ]),
+            bench([(WRITER, TransactionStep::Started), (RIVAL, starts("a"))]),
+            bench([
+                (RIVAL, starts("a")),
+                (WRITER, TransactionStep::Started),
+                (RIVAL, TransactionStep::Started),
+            ]),
         ] {
             bench.end(1, true, Outcome::Acknowledged(())).unwrap();
         }

@@ -11,16 +11,16 @@
 //! Followers may lag, so stable ends in fetches are not compared with each other. Offsets that an unclean election has
 //! left undecided are exempt.
 
-use super::ledger::{Ledger, Shared};
+use super::ledger::{Ledger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
-use crate::history::transactions::{COPIERS, Step, Transaction};
+use crate::history::transactions::{COPIERS, Transaction, TransactionStep};
 use crate::history::{Event, EventKind, Outcome, Session, Tp};
 use std::collections::BTreeMap;
 
 named!("I32-stable-end");
 
 pub struct StableEnd {
-    ledger: Shared,
+    ledger: SharedLedger,
     listed: BTreeMap<(Session, Tp), i64>,
     /// The highest stable end or position of any reader.
     passed: BTreeMap<Tp, (i64, Session)>,
@@ -30,7 +30,7 @@ pub struct StableEnd {
 }
 
 impl StableEnd {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         StableEnd {
             ledger,
             listed: BTreeMap::new(),
@@ -74,7 +74,7 @@ impl Invariant for StableEnd {
         let shared = self.ledger.clone();
         let ledger = shared.borrow();
         match step {
-            Step::Read { tp, range, records }
+            TransactionStep::Read { tp, range, records }
                 if !is_either_undecided(&ledger, tp, range.start, range.end) =>
             {
                 let offsets = || records.iter().map(|(offset, _)| *offset);
@@ -88,7 +88,7 @@ impl Invariant for StableEnd {
                 }
                 self.pass(*session, tp, range.end);
             }
-            Step::StableEnd { tp, offset, is_listed } => {
+            TransactionStep::StableEnd { tp, offset, is_listed } => {
                 self.pass(*session, tp, *offset);
                 if *is_listed
                     && let Some(before) = self.listed.insert((*session, tp.clone()), *offset)
@@ -100,8 +100,8 @@ impl Invariant for StableEnd {
                     ));
                 }
             }
-            Step::Ends { transaction, commit: true } => self.commit_begins(*transaction),
-            Step::Ended { transaction, commit: true, outcome: Outcome::Acknowledged(()) } => {
+            TransactionStep::Ends { transaction, commit: true } => self.commit_begins(*transaction),
+            TransactionStep::Ended { transaction, commit: true, outcome: Outcome::Acknowledged(()) } => {
                 if let Some(how) = self.overtaken.get(transaction) {
                     return violated(format!("{transaction} was committed, but while it was open, {how}"));
                 }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn told(bench: &mut TestBench, offset: i64, is_listed: bool) -> Check {
-        bench.take(READER, Step::StableEnd { tp: tp(), offset, is_listed })
+        bench.take(READER, TransactionStep::StableEnd { tp: tp(), offset, is_listed })
     }
 
     #[test]

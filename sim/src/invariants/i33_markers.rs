@@ -13,7 +13,7 @@
 //! Offsets that an unclean election has left undecided are exempt.
 
 use super::batch::{Batch, Marker};
-use super::ledger::{FinalLogs, Ledger, Shared};
+use super::ledger::{FinalLogs, Ledger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::history::transactions::Transaction;
@@ -24,13 +24,13 @@ use std::ops::Range;
 named!("I33-markers");
 
 pub struct Markers {
-    ledger: Shared,
+    ledger: SharedLedger,
     /// The markers that the metadata has awaited.
     awaited: BTreeMap<Tp, BTreeSet<Marker>>,
 }
 
 impl Markers {
-    pub fn new(ledger: Shared) -> Self {
+    pub fn new(ledger: SharedLedger) -> Self {
         Markers { ledger, awaited: BTreeMap::new() }
     }
 }

@@ -8,21 +8,21 @@
 //! The copier's topics keep all records. A record is not compared if an unclean election has left its offset undecided, or
 //! that of a copy.
 
-use super::ledger::{Ledger, Shared};
+use super::ledger::{Ledger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
-use crate::history::transactions::{COPIERS, Step};
+use crate::history::transactions::{COPIERS, TransactionStep};
 use crate::history::{Attempt, Event, EventKind, Tp};
 use std::collections::{BTreeMap, BTreeSet};
 
 named!("I35-copies");
 
-pub struct Copies {
-    ledger: Shared,
+pub struct ExactlyOnceCopy {
+    ledger: SharedLedger,
 }
 
-impl Copies {
-    pub fn new(ledger: Shared) -> Self {
-        Copies { ledger }
+impl ExactlyOnceCopy {
+    pub fn new(ledger: SharedLedger) -> Self {
+        ExactlyOnceCopy { ledger }
     }
 
     fn seen(&self, attempt: Attempt, offset: i64) -> Check {
@@ -75,17 +75,17 @@ fn compare(ledger: &Ledger, source: &Tp) -> Check {
     }
 }
 
-impl Invariant for Copies {
+impl Invariant for ExactlyOnceCopy {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn event(&mut self, event: &Event) -> Check {
         match &event.kind {
-            EventKind::Transactional { step: Step::Written { attempt, offset }, .. } => {
+            EventKind::Transactional { step: TransactionStep::Written { attempt, offset }, .. } => {
                 self.seen(*attempt, *offset)
             }
-            EventKind::Transactional { step: Step::Read { records, .. }, .. } => {
+            EventKind::Transactional { step: TransactionStep::Read { records, .. }, .. } => {
                 let mut known = records.iter().filter_map(|(offset, attempt)| Some((*offset, (*attempt)?)));
                 known.try_for_each(|(offset, attempt)| self.seen(attempt, offset))
             }
@@ -113,7 +113,7 @@ mod tests {
     /// The source has the committed attempts 10 and 12, and the aborted attempt 11. Each copy is a transaction, given
     /// as its original and whether it is committed.
     fn bench(copies: &[(u64, bool)], copied_to: i64) -> TestBench {
-        let mut bench = TestBench::new(|ledger| Box::new(Copies::new(ledger)));
+        let mut bench = TestBench::new(|ledger| Box::new(ExactlyOnceCopy::new(ledger)));
         for (number, commit) in [(0, true), (1, false), (2, true)] {
             bench.write_in(number, 10 + number, 2 * number as i64).unwrap();
             bench.end(number, commit, Outcome::Acknowledged(())).unwrap();
@@ -123,9 +123,12 @@ mod tests {
             let attempt = Attempt(number);
             let copy_of = Some(Attempt(*original));
             bench
-                .take(WRITER, Step::Write { transaction, attempt, tp: Tp::new("copy", 0), key: 0, copy_of })
+                .take(
+                    WRITER,
+                    TransactionStep::Write { transaction, attempt, tp: Tp::new("copy", 0), key: 0, copy_of },
+                )
                 .unwrap();
-            bench.take(WRITER, Step::Written { attempt, offset: number as i64 }).unwrap();
+            bench.take(WRITER, TransactionStep::Written { attempt, offset: number as i64 }).unwrap();
             bench.end(number, *commit, Outcome::Acknowledged(())).unwrap();
         }
         bench.copied_to(copied_to).unwrap();

@@ -2,13 +2,13 @@
 //! start is never above the one of the other cluster. Source: hazards 56 and 57 in hazards.md.
 //!
 //! Log starts are checked after every step, and so is each new leader of a partition with an agreed rewind: it must have
-//! cut its log. Records are compared whenever the run rests, as readers of committed records get them: by offset,
-//! timestamp, key, value and headers.
+//! cut its log. Records are compared in each fault-free phase of the run, as readers of committed records get them: by
+//! offset, timestamp, key, value and headers.
 //!
 //! Exceptions that correct clusters need:
 //! * A cluster on which the operator has deleted records may start later than the other.
 //! * Each cluster compacts by itself, so an offset of a compacted topic may have a record in only one.
-//! * After a loss the copy differs until it has noticed. It has the time of I40 for that.
+//! * After a loss the copy differs until it has noticed. The time limit of I40 applies to that.
 
 use super::i28_backup::Log;
 use super::i34_nothing_hangs::batches_of;
@@ -38,9 +38,9 @@ pub(super) fn check_starts(ledger: &LinkLedger) -> Check {
 
 /// The leaderships that were checked against a rewind: node, partition and leader epoch.
 #[derive(Debug, Default)]
-pub(super) struct Cuts(BTreeSet<(u64, Tp, i32)>);
+pub(super) struct CheckedRewinds(BTreeSet<(u64, Tp, i32)>);
 
-impl Cuts {
+impl CheckedRewinds {
     pub(super) fn observe(&mut self, seen: &Observation<'_>) -> Check {
         for (node, view) in seen.nodes {
             for (tp, (since, offset)) in &view.image.links.rewinds {
@@ -113,7 +113,7 @@ mod tests {
         for (epoch, offset, is_fine) in [(1, 1, true), (2, 2, true), (3, 1, false)] {
             bench.image.links.rewinds.insert(tp(), (2, offset));
             bench.elect(1, epoch);
-            let checked = Cuts::default().observe(&Observation { now_us: 0, nodes: &bench.nodes });
+            let checked = CheckedRewinds::default().observe(&Observation { now_us: 0, nodes: &bench.nodes });
             assert_eq!(checked.is_ok(), is_fine, "{checked:?}");
         }
     }

@@ -1,9 +1,10 @@
-//! I38: a record that either of two linked clusters has acknowledged with acks=all is once in the open one, after any
-//! number of switches, and once in the copy as far as that reaches. Source: hazards 55 and 59 in hazards.md.
+//! I38: a record that either of two linked clusters has acknowledged with acks=all appears exactly once in the open
+//! cluster, after any number of switches. It also appears once in the copy, if the copy has reached its offset. Source:
+//! hazards 55 and 59 in hazards.md.
 //!
-//! Both logs are checked whenever the run rests. They have no record twice, none that was refused or aborted, and none
-//! that nobody sent. A promotion loses exactly the records that the status has named, and `lost` lists them. Only the
-//! operator deletes a topic that is open.
+//! Both logs are checked in each fault-free phase of the run. They have no record twice, none that was refused or
+//! aborted, and none that nobody sent. A promotion loses exactly the records that the status has named, and `lost`
+//! lists them. Only the operator deletes a topic that is open.
 //!
 //! Exceptions that correct clusters need:
 //! * Records below the log start are gone, and in a compacted topic a later record of the same key replaces a record.
@@ -106,7 +107,7 @@ pub fn check_time_behind(ledger: &LinkLedger, loss: &Loss, complete_until_us: u6
     }
 }
 
-/// Checks the offset in a status. The copy at rest must name the start of the loss, and the lost cluster no later one.
+/// Checks the offset in a status. The idle copy must name the start of the loss, and the lost cluster no later one.
 pub fn check_safe_offset(loss: &Loss, side: Side, safe_offset: Option<i64>) -> Check {
     let actual = Some(loss.from_offset);
     match safe_offset == actual || side == loss.side && safe_offset < actual {

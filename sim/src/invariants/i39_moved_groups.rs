@@ -1,8 +1,8 @@
-//! I39: a group that moves between two linked clusters never continues behind a record that it has not processed, and
+//! I39: a group that moves between two linked clusters never skips a record that it has not processed, and
 //! the other cluster does not set its offsets back. Source: hazard 58 in hazards.md.
 //!
-//! * Whenever the run rests, the group's members have read every record below its committed offset, in one cluster or
-//!   the other.
+//! * In each fault-free phase of the run, the group's members have read every record below its committed offset, in one
+//!   cluster or the other.
 //! * Once a cluster with a link has acknowledged a commit, the group's offsets there fall only by its members' commits.
 //!
 //! A group may read records again after a move, so the second rule begins anew with each move of the group or of the
@@ -18,14 +18,19 @@ named!("I39-moved-groups");
 
 /// Checks the newest metadata of a cluster against the one `before`.
 pub(super) fn check_change(ledger: &LinkLedger, side: Side, before: &ImageView) -> Check {
-    let Some(stay) = ledger.stay.as_ref().filter(|stay| stay.side == side && stay.has_committed) else {
+    let Some(group_location) = ledger
+        .group_location
+        .as_ref()
+        .filter(|group_location| group_location.side == side && group_location.has_committed)
+    else {
         return Ok(());
     };
     let image = &ledger.cluster(side).image;
     for (key @ (group, tp), then) in &before.offsets {
         let now = image.offsets.get(key);
-        let is_committed =
-            || stay.open_commits.values().any(|(_, offsets)| now.is_some() && offsets.get(tp) == now);
+        let is_committed = || {
+            group_location.open_commits.values().any(|(_, offsets)| now.is_some() && offsets.get(tp) == now)
+        };
         if image.links.topics.contains_key(&tp.topic) && now < Some(then) && !is_committed() {
             return violated(format!(
                 "group {group} runs in {side}, and its offset of {tp} fell from {then} to {now:?} without a commit"
@@ -75,7 +80,7 @@ mod tests {
     fn after_the_first_commit_only_members_set_an_offset_back() {
         let mut ledger = LinkLedger::default();
         turn(&mut ledger, Side::New, Direction::Copying, 1, 0);
-        ledger.begin_stay(Side::New);
+        ledger.locate_group(Side::New);
         store(&mut ledger, 8).unwrap();
         store(&mut ledger, 7).unwrap();
         commit(&mut ledger, 1, 9);

@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 named!("I41-results");
 
-/// Reports a violation that an act has seen directly.
+/// Reports a violation that an action of the run has seen directly.
 pub fn broken(what: String) -> Check {
     violated(what)
 }
 
 /// The application's state in a cluster or a backup. The offsets were read before the logs.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot {
+pub struct ApplicationState {
     pub offsets: BTreeMap<Tp, i64>,
     pub inputs: BTreeMap<Tp, Log>,
     /// An output has the attempt of its input.
@@ -44,7 +44,7 @@ struct Input<'a> {
     outputs: usize,
 }
 
-impl Snapshot {
+impl ApplicationState {
     fn each_input(&self) -> Vec<Input<'_>> {
         let mut counts = BTreeMap::<_, usize>::new();
         let mut inputs = Vec::new();
@@ -73,7 +73,7 @@ pub struct WriterSchema {
 
 /// The schemas of the inputs, and the effects that losses may have had.
 #[derive(Debug, Default)]
-pub struct Results {
+pub struct ApplicationResults {
     pub schemas: BTreeMap<Attempt, WriterSchema>,
     /// The fields of schemas that a promotion has lost.
     lost_schemas: BTreeSet<String>,
@@ -81,10 +81,10 @@ pub struct Results {
     repeats: BTreeMap<Attempt, usize>,
 }
 
-impl Results {
-    /// Takes the state after a promotion or a restore, before the application has started there. Schemas that were
+impl ApplicationResults {
+    /// Records the state after a promotion or a restore, before the application has started there. Schemas that were
     /// registered before `safe_until_us` must have survived.
-    pub fn accept_loss(&mut self, snapshot: &Snapshot, safe_until_us: u64) {
+    pub fn accept_loss(&mut self, snapshot: &ApplicationState, safe_until_us: u64) {
         for input in snapshot.each_input() {
             if input.offset >= input.group_offset && input.outputs > 0 {
                 *self.repeats.entry(input.attempt).or_insert(1) += 1;
@@ -96,7 +96,7 @@ impl Results {
     }
 
     /// Checks outputs and schemas. `place` names the cluster or backup.
-    pub fn check(&self, place: &str, snapshot: &Snapshot) -> Check {
+    pub fn check(&self, place: &str, snapshot: &ApplicationState) -> Check {
         for Input { tp, offset, attempt, group_offset, outputs } in snapshot.each_input() {
             let allowed = usize::from(offset < group_offset)..=*self.repeats.get(&attempt).unwrap_or(&1);
             if !allowed.contains(&outputs) {
@@ -136,9 +136,9 @@ mod tests {
     use crate::invariants::testkit::tp;
 
     /// The inputs 1 and 2, at the offsets 0 and 1.
-    fn snapshot(group_offset: i64, outputs: &[u64]) -> Snapshot {
+    fn snapshot(group_offset: i64, outputs: &[u64]) -> ApplicationState {
         let outputs: Vec<_> = (0..).zip(outputs.iter().copied()).collect();
-        Snapshot {
+        ApplicationState {
             offsets: [(tp(), group_offset)].into(),
             inputs: [(tp(), log(0..2, &[(0, 1), (1, 2)]))].into(),
             outputs: [(tp(), log(0..9, &outputs))].into(),
@@ -148,15 +148,16 @@ mod tests {
 
     #[test]
     fn an_input_below_the_offset_has_exactly_one_output() {
-        let passes =
-            |offset, outputs: &[u64]| Results::default().check("", &snapshot(offset, outputs)).is_ok();
+        let passes = |offset, outputs: &[u64]| {
+            ApplicationResults::default().check("", &snapshot(offset, outputs)).is_ok()
+        };
         assert!(passes(1, &[1]) && passes(1, &[1, 2]));
         assert!(!passes(2, &[1]) && !passes(2, &[1, 2, 2]));
     }
 
     #[test]
     fn a_loss_repeats_only_the_inputs_from_the_offset_on() {
-        let mut results = Results::default();
+        let mut results = ApplicationResults::default();
         results.accept_loss(&snapshot(1, &[1, 2]), 0);
         let passes = |outputs: &[u64]| results.check("", &snapshot(2, outputs)).is_ok();
         assert!(passes(&[1, 2, 2]));
@@ -165,12 +166,13 @@ mod tests {
 
     #[test]
     fn a_recent_schema_may_be_lost_but_not_replaced() {
-        let mut results = Results::default();
+        let mut results = ApplicationResults::default();
         let without = snapshot(0, &[]);
         results
             .schemas
             .insert(Attempt(1), WriterSchema { id: 7, field: "cents".to_owned(), registered_us: 5 });
-        let with = |text: &str| Snapshot { schemas: [(7, text.to_owned())].into(), ..without.clone() };
+        let with =
+            |text: &str| ApplicationState { schemas: [(7, text.to_owned())].into(), ..without.clone() };
         results.accept_loss(&without, 6);
         assert!(results.check("", &with("cents")).is_ok() && results.check("", &without).is_err());
         results.accept_loss(&without, 5);

@@ -31,12 +31,12 @@ pub struct Applications(Arc<Mutex<State>>);
 struct State {
     finding: Option<String>,
     /// By group and partition.
-    partitions: BTreeMap<(Arc<str>, Tp), Processing>,
+    partitions: BTreeMap<(Arc<str>, Tp), ProcessedOffsets>,
     processed: BTreeSet<(Arc<str>, Attempt)>,
 }
 
 #[derive(Debug, Default)]
-struct Processing {
+struct ProcessedOffsets {
     /// The first offset that is not processed, and the processed ones after it.
     next: i64,
     ahead: BTreeSet<i64>,
@@ -44,9 +44,9 @@ struct Processing {
     generation: i32,
 }
 
-/// One member's hold on one partition without gaps.
+/// One uninterrupted period in which a member owns a partition.
 #[derive(Debug)]
-pub struct Tenure {
+pub struct Ownership {
     generation: i32,
     /// The offset that it must get next, if that is known.
     pub next: Option<i64>,
@@ -60,23 +60,23 @@ impl Applications {
     }
 
     /// Notes that a member has got a partition. The group's offset in it is checked from now on.
-    pub fn assign(&self, group: &str, tp: &Tp, generation: i32) -> Tenure {
+    pub fn assign(&self, group: &str, tp: &Tp, generation: i32) -> Ownership {
         self.with(group, tp, |known| known.generation = generation);
-        Tenure { generation, next: None, late_seconds: BTreeSet::new() }
+        Ownership { generation, next: None, late_seconds: BTreeSet::new() }
     }
 
-    /// Checks a record that a member has got. `tenure`: `None` if its listener was not told of the partition.
-    pub fn receive(&self, group: &str, tp: &Tp, offset: i64, tenure: Option<&mut Tenure>, now_us: u64) {
+    /// Checks a record that a member has got. `ownership`: `None` if its listener was not told of the partition.
+    pub fn receive(&self, group: &str, tp: &Tp, offset: i64, ownership: Option<&mut Ownership>, now_us: u64) {
         let report =
             |what: &str| self.report(format!("a member of {group} got offset {offset} of {tp} {what}"));
-        let Some(tenure) = tenure else { return report("without being its owner") };
-        if let Some(next) = tenure.next.replace(offset + 1).filter(|next| *next != offset) {
+        let Some(ownership) = ownership else { return report("without being its owner") };
+        if let Some(next) = ownership.next.replace(offset + 1).filter(|next| *next != offset) {
             report(&format!("instead of {next}"));
         }
-        if self.with(group, tp, |known| known.generation) > tenure.generation {
-            tenure.late_seconds.insert(now_us / 1_000_000);
+        if self.with(group, tp, |known| known.generation) > ownership.generation {
+            ownership.late_seconds.insert(now_us / 1_000_000);
         }
-        if tenure.late_seconds.len() > LATE_SECONDS {
+        if ownership.late_seconds.len() > LATE_SECONDS {
             report("long after another member took the partition over");
         }
     }
@@ -103,14 +103,14 @@ impl Applications {
         self.0.lock().processed.contains(&(group.into(), attempt))
     }
 
-    fn with<T>(&self, group: &str, tp: &Tp, access: impl FnOnce(&mut Processing) -> T) -> T {
+    fn with<T>(&self, group: &str, tp: &Tp, access: impl FnOnce(&mut ProcessedOffsets) -> T) -> T {
         access(self.0.lock().partitions.entry((group.into(), tp.clone())).or_default())
     }
 
     fn check(&self, committed: &BTreeMap<(Arc<str>, Tp), i64>) -> Check {
         let state = self.0.lock();
         state.finding.clone().map_or(Ok(()), violated)?;
-        for (key @ (group, tp), Processing { next, .. }) in &state.partitions {
+        for (key @ (group, tp), ProcessedOffsets { next, .. }) in &state.partitions {
             if let Some(offset) = committed.get(key).filter(|offset| *offset > next) {
                 return violated(format!(
                     "group {group} has committed {offset} for {tp}, but no member has processed offset {next}"
@@ -156,10 +156,10 @@ mod tests {
     fn a_member_reads_in_order_and_stops_soon_after_it_is_replaced() {
         let passes = |offsets: &[i64], latest_generation| {
             let oracle = Applications::default();
-            let mut tenure = oracle.assign("g", &tp(), 1);
+            let mut ownership = oracle.assign("g", &tp(), 1);
             oracle.assign("g", &tp(), latest_generation);
             for offset in offsets {
-                oracle.receive("g", &tp(), *offset, Some(&mut tenure), *offset as u64 * 1_000_000);
+                oracle.receive("g", &tp(), *offset, Some(&mut ownership), *offset as u64 * 1_000_000);
             }
             oracle.check(&BTreeMap::new()).is_ok()
         };

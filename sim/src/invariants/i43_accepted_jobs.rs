@@ -1,4 +1,4 @@
-//! I43: a record whose accept was answered is finished in the metadata, and neither that leader nor a later
+//! I43: a record whose accept was acknowledged is finished in the metadata, and neither that leader nor a later
 //! one delivers it again. Source: hazard 60 in hazards.md, KIP-932.
 //!
 //! Exceptions that correct clusters need:
@@ -28,7 +28,7 @@ pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     Ok(())
 }
 
-/// Checks a delivery after a switch of mirrors against the accepts that were answered `before_us`.
+/// Checks a delivery after a switch of mirrors against the accepts that were acknowledged `before_us`.
 pub fn check_switch(ledger: &QueueLedger, one: &DeliveryState, before_us: &Range<u64>) -> Check {
     let mut accepts = ledger.of_job(one.group.name, one.job.attempt).filter_map(|other| other.accepted);
     match accepts.find(|(at_us, _)| before_us.start < *at_us && *at_us <= before_us.end) {

@@ -1,15 +1,16 @@
-//! I45: every record ends accepted, dead, or removed by retention or compaction, and a finished dead record
-//! has its letter. Source: hazard 62 in hazards.md, KIP-932 and KIP-1191.
+//! I45: every record ends accepted, dead, or removed by retention or compaction, and a finished dead record is in the
+//! dead-letter queue. Source: hazard 62 in hazards.md, KIP-932 and KIP-1191.
 //!
 //! Checks the committed records of the final logs, also after an unclean election. A record may be dead if a
 //! worker has rejected it, or the metadata has counted all its deliveries but the last, whose response may
-//! be lost. No other record may have a letter.
+//! be lost. No other record may be in the dead-letter queue.
 //!
 //! Exceptions that correct clusters need:
 //! * A decision with an unknown outcome may count.
 //! * An earlier leader may have removed a record that the last one still has.
-//! * An unclean election may lose one letter for each doubtful offset, or change the outcome of an undecided record. If
-//!   its winner lacks the epoch that a group had reached, the group may skip doubtful records that only this replica had.
+//! * An unclean election may lose one dead letter for each doubtful offset, or change the outcome of an undecided
+//!   record. If its winner lacks the epoch that a group had reached, the group may skip doubtful records that only this
+//!   replica had.
 
 use super::i28_backup::Log;
 use super::queue_ledger::QueueLedger;

@@ -1,6 +1,6 @@
-//! I48: no record comes before its time or the end of its backoff. Open records and locks stay within their
-//! bounds. After the faults, the groups finish all records, and a waiting worker gets an available one
-//! within [`PROMPT`]; `conditions/queues.rs` waits for both. Source: hazard 65 in hazards.md.
+//! I48: no record is delivered before its scheduled time or the end of its backoff. Open records and locks stay within
+//! their bounds. After the faults, the groups finish all records, and a waiting worker gets an available one within
+//! [`PROMPT`]; `conditions/queues.rs` waits for both. Source: hazard 65 in hazards.md.
 //!
 //! Exceptions that correct clusters need:
 //! * A leader follows its own clock while that is within a minute of the cluster's time.

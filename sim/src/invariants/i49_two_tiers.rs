@@ -11,14 +11,14 @@
 //! The records that were remote when tiering was disabled may be missing. A link's rewind lowers the remote
 //! end before the replicas cut their logs. They must do so before they lead, or follow in sync.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::observe::Role;
 use std::collections::BTreeMap;
 
 named!("I49-two-tiers");
 
-pub struct TwoTiers(pub Shared);
+pub struct TwoTiers(pub SharedLedger);
 
 impl Invariant for TwoTiers {
     fn name(&self) -> &'static str {

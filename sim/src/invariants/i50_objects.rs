@@ -5,13 +5,13 @@
 //!
 //! A write counts when it takes effect, which may be long after its node has died.
 
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use strandline_testbed::bucket::Write;
 
 named!("I50-objects");
 
-pub struct Objects(pub Shared);
+pub struct Objects(pub SharedLedger);
 
 impl Invariant for Objects {
     fn name(&self) -> &'static str {

@@ -6,7 +6,7 @@
 
 use super::batch::Batch;
 use super::i34_nothing_hangs::batches_of;
-use super::ledger::Shared;
+use super::ledger::SharedLedger;
 use super::{Check, Invariant, Observation, named};
 use crate::observe::NodeView;
 use crate::workload::tiers::{ARCHIVE, CACHE_BYTES, LOCAL_RETENTION_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -20,7 +20,7 @@ const UPLOADS_MAX: usize = 4;
 /// Number of its last batches that an idempotent producer may repeat.
 const REPEATABLE_BATCHES: usize = 5;
 
-pub struct TierBounds(pub Shared);
+pub struct TierBounds(pub SharedLedger);
 
 impl Invariant for TierBounds {
     fn name(&self) -> &'static str {

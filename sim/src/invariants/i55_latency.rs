@@ -1,5 +1,5 @@
-//! I55: while a fault lasts that the cluster can bear, all clients are served within a bound. Source: hazards 23, 43 and
-//! 44 in hazards.md.
+//! I55: during a lasting fault that the cluster can tolerate, all clients are served within a bound. Source: hazards
+//! 23, 43 and 44 in hazards.md.
 //!
 //! Not a [`super::Invariant`]: a condition calls [`check`] with the history, and with the time in which the bound holds.
 //!
@@ -7,12 +7,13 @@
 //! * A failed write never ends. Another failed operation ends with its client's next success.
 //! * A read lasts from a record's acknowledgement until each kind of reader has it. So an acknowledgement by a replaced
 //!   leader shows as a read that never ends.
-//! * A client that was served before must complete the same kinds of operations, so silence is no success.
+//! * A client that was served before must complete the same kinds of operations, so a client that has stopped does not
+//!   pass.
 
 use super::{Check, named};
 use crate::harness::progress::role_of;
 use crate::history::queues::QueueStep;
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::history::{Acks, Event, EventKind, Outcome, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -75,7 +76,7 @@ impl Series {
         }
     }
 
-    fn answer(&mut self, number: u64, at_us: u64, outcome: &Outcome<()>) {
+    fn handle_outcome(&mut self, number: u64, at_us: u64, outcome: &Outcome<()>) {
         match outcome {
             Outcome::Acknowledged(()) => self.end(number, at_us),
             _ => self.failed.push(number),
@@ -127,19 +128,24 @@ impl Operations {
                 self.of(role, Commit).begin(*commit, at_us)
             }
             EventKind::Committed { commit, outcome, .. } => {
-                self.of(role, Commit).answer(*commit, at_us, outcome)
+                self.of(role, Commit).handle_outcome(*commit, at_us, outcome)
             }
-            EventKind::Transactional { step: Step::Write { transaction, .. }, .. } => {
+            EventKind::Transactional { step: TransactionStep::Write { transaction, .. }, .. } => {
                 let series = self.of(client, Transaction);
                 series.begin(transaction.0, at_us);
                 // A producer may give a transaction up without ending it.
                 series.failed.push(transaction.0);
             }
-            EventKind::Transactional { step: Step::Ends { transaction, commit: true }, .. } => {
+            EventKind::Transactional {
+                step: TransactionStep::Ends { transaction, commit: true }, ..
+            } => {
                 self.of(client, Transaction).begun_us.insert(transaction.0, at_us);
             }
-            EventKind::Transactional { step: Step::Ended { transaction, commit: true, outcome }, .. } => {
-                self.of(client, Transaction).answer(transaction.0, at_us, outcome);
+            EventKind::Transactional {
+                step: TransactionStep::Ended { transaction, commit: true, outcome },
+                ..
+            } => {
+                self.of(client, Transaction).handle_outcome(transaction.0, at_us, outcome);
             }
             // The history does not have the failures of earlier jobs.
             EventKind::Queue { step: QueueStep::Send(job), .. } if is_bounded => {
@@ -156,7 +162,7 @@ impl Operations {
                 }
             }
             EventKind::Queue { step: QueueStep::Acknowledged { call, outcome, .. }, .. } => {
-                self.of(role, Decision).answer(*call, at_us, outcome);
+                self.of(role, Decision).handle_outcome(*call, at_us, outcome);
             }
             _ => {}
         }

@@ -1,10 +1,11 @@
 //! I57: `can-stop` agrees if and only if the stop of a node or a rack is harmless, and writes go on after that stop.
 //! Source: hazards 74, 77 and 78 in hazards.md.
 //!
-//! Not a [`super::Invariant`]: a response promises nothing about later faults, so conditions ask in their calm opening.
-//! The cluster may change during the call, so [`StopRequest`] refutes a response only if the opposite held all the time.
+//! Not a [`super::Invariant`]: a response promises nothing about later faults, so conditions ask in their opening
+//! phase, which has no other faults. The cluster may change during the call, so [`StopRequest`] refutes a response only
+//! if the opposite held all the time.
 
-use super::i56_served::{Need, Service};
+use super::i56_served::{AwaitedService, ClientWaits};
 use super::{Check, named};
 use crate::history::Tp;
 use crate::observe::{ImageView, NodeView};
@@ -20,41 +21,41 @@ const SDK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The same for Kafka and HTTP producers, which notice a machine without power only by their own timeouts.
 const OTHER_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The first thing that the loss of some nodes would stop.
+/// A part of the cluster that the loss of some nodes would make unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Harm {
+pub enum Outage {
     Majority,
     /// Fewer than `min.insync.replicas` undamaged replicas would be left in sync.
     Partition(Tp),
 }
 
-impl fmt::Display for Harm {
+impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Harm::Majority => f.write_str("no majority of the voters would be left"),
-            Harm::Partition(tp) => write!(f, "too few whole replicas of {tp} would be left in sync"),
+            Outage::Majority => f.write_str("no majority of the voters would be left"),
+            Outage::Partition(tp) => write!(f, "too few whole replicas of {tp} would be left in sync"),
         }
     }
 }
 
 /// Everything that the loss of the nodes in `lost` would stop, the majority first.
-pub fn harms(views: &BTreeMap<u64, NodeView>, lost: &BTreeSet<u64>) -> Vec<Harm> {
+pub fn outages(views: &BTreeMap<u64, NodeView>, lost: &BTreeSet<u64>) -> Vec<Outage> {
     let Some(newest) = views.values().max_by_key(|view| view.image.index) else { return Vec::new() };
     let image = &newest.image;
     let stays = |id: &u64| views.contains_key(id) && !lost.contains(id);
-    let mut harms = Vec::new();
+    let mut outages = Vec::new();
     let voters = Vec::from_iter((0..64).filter(|id: &u64| newest.raft.voters & (1 << id) != 0));
     let votes = voters.iter().filter(|id| stays(id)).count();
     if voters.iter().any(|id| lost.contains(id)) && votes <= voters.len() / 2 {
-        harms.push(Harm::Majority);
+        outages.push(Outage::Majority);
     }
     for (tp, partition) in &image.partitions {
         let left = partition.isr.iter().filter(|id| stays(id) && is_whole(&views[*id], tp)).count();
         if !partition.isr.is_disjoint(lost) && left < minimum(image, tp) {
-            harms.push(Harm::Partition(tp.clone()));
+            outages.push(Outage::Partition(tp.clone()));
         }
     }
-    harms
+    outages
 }
 
 fn is_whole(view: &NodeView, tp: &Tp) -> bool {
@@ -78,7 +79,7 @@ pub fn racks(views: &BTreeMap<u64, NodeView>) -> BTreeMap<Arc<str>, BTreeSet<u64
     racks
 }
 
-/// Whether a node counts for nothing in this view: it is recorded as replaced, and really has no replica and no vote.
+/// Whether this view ignores a node: it is recorded as replaced, and really has no replica and no vote.
 pub fn is_replaced(view: &NodeView, id: u64) -> bool {
     view.image.replaced.contains(&id)
         && view.raft.voters & (1 << id) == 0
@@ -90,18 +91,18 @@ pub fn is_replaced(view: &NodeView, id: u64) -> bool {
 pub struct StopRequest {
     nodes: BTreeSet<u64>,
     was_harmless: bool,
-    harm: Option<Harm>,
+    outage: Option<Outage>,
 }
 
 impl StopRequest {
     pub fn new(nodes: BTreeSet<u64>) -> StopRequest {
-        StopRequest { nodes, was_harmless: false, harm: None }
+        StopRequest { nodes, was_harmless: false, outage: None }
     }
 
     /// Follows the cluster after a step.
     pub fn observe(&mut self, views: &BTreeMap<u64, NodeView>) {
-        match harms(views, &self.nodes).into_iter().next() {
-            Some(harm) => self.harm = Some(harm),
+        match outages(views, &self.nodes).into_iter().next() {
+            Some(outage) => self.outage = Some(outage),
             None => self.was_harmless = true,
         }
     }
@@ -111,9 +112,9 @@ impl StopRequest {
     /// # Errors
     /// The stop was harmful during the whole call.
     pub fn check_consent(&self) -> Check {
-        match &self.harm {
-            Some(harm) if !self.was_harmless => {
-                violated(format!("can-stop agrees for the nodes {:?}, but {harm}", self.nodes))
+        match &self.outage {
+            Some(outage) if !self.was_harmless => {
+                violated(format!("can-stop agrees for the nodes {:?}, but {outage}", self.nodes))
             }
             _ => Ok(()),
         }
@@ -124,7 +125,7 @@ impl StopRequest {
     /// # Errors
     /// The stop was harmless during the whole call.
     pub fn check_refusal(&self, reason: &str) -> Check {
-        if self.harm.is_some() {
+        if self.outage.is_some() {
             return Ok(());
         }
         violated(format!("the nodes {:?} can stop without harm, but can-stop refuses: {reason}", self.nodes))
@@ -135,12 +136,12 @@ impl StopRequest {
 ///
 /// # Errors
 /// Names a producer that has waited too long.
-pub fn check_writes(service: &Service, stopped_us: u64, now_us: u64) -> Check {
-    for (need, wait_us) in service.waits(now_us) {
-        let Need::Write { client, .. } = need else { continue };
+pub fn check_writes(client_waits: &ClientWaits, stopped_us: u64, now_us: u64) -> Check {
+    for (awaited, wait_us) in client_waits.waits(now_us) {
+        let AwaitedService::Write { client, .. } = awaited else { continue };
         let allowed = if client.starts_with("producer-") { SDK_WAIT_MAX } else { OTHER_WAIT_MAX };
         if Duration::from_micros(wait_us.end.saturating_sub(wait_us.start.max(stopped_us))) > allowed {
-            return violated(format!("can-stop has agreed, but since the stop {need} for {allowed:?}"));
+            return violated(format!("can-stop has agreed, but since the stop {awaited} for {allowed:?}"));
         }
     }
     Ok(())
@@ -182,7 +183,7 @@ mod tests {
         for change in changes {
             let mut bench = bench();
             change(&mut bench);
-            assert!(harms(&bench.nodes, &[3].into()).contains(&Harm::Partition(tp())));
+            assert!(outages(&bench.nodes, &[3].into()).contains(&Outage::Partition(tp())));
             request(&bench, &[2]).check_consent().unwrap();
         }
     }
@@ -199,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_producer_must_be_served_soon_after_the_stop() {
-        let mut service = Service::default();
+        let mut client_waits = ClientWaits::default();
         let kind = EventKind::Send {
             session: WRITER,
             attempt: Attempt(1),
@@ -209,8 +210,11 @@ mod tests {
             once: true,
             key: None,
         };
-        service.follow(&Event { at_us: 0, kind }, &"producer-0".into());
-        check_writes(&service, 5_000_000, 15_000_000).unwrap();
-        assert_violation(check_writes(&service, 5_000_000, 16_000_000), "producer-0 cannot write to t-0");
+        client_waits.follow(&Event { at_us: 0, kind }, &"producer-0".into());
+        check_writes(&client_waits, 5_000_000, 15_000_000).unwrap();
+        assert_violation(
+            check_writes(&client_waits, 5_000_000, 16_000_000),
+            "producer-0 cannot write to t-0",
+        );
     }
 }

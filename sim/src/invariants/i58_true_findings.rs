@@ -8,7 +8,7 @@
 //!
 //! Any problem that a node reports after damage or beside a wrong clock is accepted.
 
-use super::i57_safe_stop::{Harm, harms, is_replaced, minimum, racks};
+use super::i57_safe_stop::{Outage, is_replaced, minimum, outages, racks};
 use super::{Check, named};
 use crate::observe::{ImageView, NodeView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,25 +43,25 @@ pub struct Finding {
     pub what: String,
 }
 
-/// The state of a machine, as far as the view of its node lacks it.
+/// The state of a machine that is not part of its node's view.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MachineState {
     pub wall_ms: i64,
     pub has_orphaned_files: bool,
     /// At least half of its disk is in use.
     pub is_filling: bool,
-    /// The metadata has the mark. I19 limits how long it may stay.
+    /// The metadata marks the node as slow. I19 limits how long it may stay.
     pub is_marked_slow: bool,
 }
 
-/// The simulation's knowledge of a cluster.
+/// The true state of a cluster, as the simulation knows it.
 #[derive(Debug)]
-pub struct Knowledge<'a> {
+pub struct GroundTruth<'a> {
     pub views: &'a BTreeMap<u64, NodeView>,
     pub machines: BTreeMap<u64, MachineState>,
 }
 
-impl Knowledge<'_> {
+impl GroundTruth<'_> {
     /// Checks the findings about a cluster that has recovered.
     ///
     /// # Errors
@@ -109,7 +109,7 @@ impl Knowledge<'_> {
             && !findings.iter().any(|finding| RACK_RISKS.contains(&finding.kind))
             && let Some(risk) = rack_risks(self.views).first()
         {
-            return violated(format!("no finding says that without {}, {}", risk.rack, risk.harm));
+            return violated(format!("no finding says that without {}, {}", risk.rack, risk.outage));
         }
         Ok(())
     }
@@ -173,11 +173,11 @@ pub fn lacks_kafka(views: &BTreeMap<u64, NodeView>, id: u64) -> bool {
         && views.values().any(|view| view.setup.serves_kafka)
 }
 
-/// A harm that the loss of a rack would do, and that of a single node would not.
+/// An outage that the loss of a rack would cause, but not the loss of a single node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RackRisk {
     pub rack: String,
-    pub harm: Harm,
+    pub outage: Outage,
 }
 
 /// The risks of a cluster with several racks. A node without a rack may be in any of them.
@@ -187,11 +187,11 @@ pub fn rack_risks(views: &BTreeMap<u64, NodeView>) -> Vec<RackRisk> {
     if racks.len() < 2 {
         return risks;
     }
-    let of_nodes = Vec::from_iter(views.keys().flat_map(|id| harms(views, &BTreeSet::from([*id]))));
+    let of_nodes = Vec::from_iter(views.keys().flat_map(|id| outages(views, &BTreeSet::from([*id]))));
     for (rack, mut nodes) in racks {
         nodes.extend(views.values().filter(|view| view.setup.rack.is_none()).map(|view| view.node));
-        for harm in harms(views, &nodes).into_iter().filter(|harm| !of_nodes.contains(harm)) {
-            risks.push(RackRisk { rack: rack.to_string(), harm });
+        for outage in outages(views, &nodes).into_iter().filter(|outage| !of_nodes.contains(outage)) {
+            risks.push(RackRisk { rack: rack.to_string(), outage });
         }
     }
     risks
@@ -207,8 +207,11 @@ mod tests {
         TestBench::new(|ledger| Box::new(LedgerKeeper(ledger)))
     }
 
-    fn knowledge(bench: &TestBench) -> Knowledge<'_> {
-        Knowledge { views: &bench.nodes, machines: (1..=3).map(|id| (id, MachineState::default())).collect() }
+    fn ground_truth(bench: &TestBench) -> GroundTruth<'_> {
+        GroundTruth {
+            views: &bench.nodes,
+            machines: (1..=3).map(|id| (id, MachineState::default())).collect(),
+        }
     }
 
     fn finding(kind: &'static str, node: u64) -> [Finding; 1] {
@@ -226,9 +229,9 @@ mod tests {
         let mut bench = bench();
         bench.nodes.values_mut().for_each(|view| view.release = 0);
         put_into_racks(&mut bench, ["a", "b", "c"]);
-        knowledge(&bench).check_none_is_missing(&[]).unwrap();
+        ground_truth(&bench).check_none_is_missing(&[]).unwrap();
         for kind in strandline_client::FINDING_KINDS {
-            let check = knowledge(&bench).check_none_is_false(&finding(kind.name, 1));
+            let check = ground_truth(&bench).check_none_is_false(&finding(kind.name, 1));
             assert_eq!(check.is_ok(), NOT_JUDGED.contains(&kind.name), "{}", kind.name);
         }
     }
@@ -243,20 +246,20 @@ mod tests {
     #[test]
     fn a_finding_must_name_the_right_machine() {
         let bench = bench();
-        let mut knowledge = knowledge(&bench);
-        knowledge.machines.insert(2, MachineState { has_orphaned_files: true, ..MachineState::default() });
-        knowledge.check_none_is_false(&finding("orphaned-files", 2)).unwrap();
-        assert_violation(knowledge.check_none_is_false(&finding("orphaned-files", 1)), "is false");
+        let mut ground_truth = ground_truth(&bench);
+        ground_truth.machines.insert(2, MachineState { has_orphaned_files: true, ..MachineState::default() });
+        ground_truth.check_none_is_false(&finding("orphaned-files", 2)).unwrap();
+        assert_violation(ground_truth.check_none_is_false(&finding("orphaned-files", 1)), "is false");
     }
 
     #[test]
     fn a_rack_with_the_majority_needs_a_finding() {
         let mut bench = bench();
         put_into_racks(&mut bench, ["a", "a", "b"]);
-        assert_violation(knowledge(&bench).check_none_is_missing(&[]), "without a, no majority");
+        assert_violation(ground_truth(&bench).check_none_is_missing(&[]), "without a, no majority");
         let findings = finding("too-few-racks", 1);
-        knowledge(&bench).check_none_is_missing(&findings).unwrap();
-        knowledge(&bench).check_none_is_false(&findings).unwrap();
+        ground_truth(&bench).check_none_is_missing(&findings).unwrap();
+        ground_truth(&bench).check_none_is_false(&findings).unwrap();
     }
 
     #[test]
@@ -264,10 +267,10 @@ mod tests {
         let mut bench = bench();
         put_into_racks(&mut bench, ["a", "a", "a"]);
         bench.nodes.get_mut(&3).unwrap().setup.rack = None;
-        assert_violation(knowledge(&bench).check_none_is_missing(&[]), "node 3 has no rack");
+        assert_violation(ground_truth(&bench).check_none_is_missing(&[]), "node 3 has no rack");
         let findings = finding("rack-missing", 3);
-        knowledge(&bench).check_none_is_missing(&findings).unwrap();
-        knowledge(&bench).check_none_is_false(&findings).unwrap();
+        ground_truth(&bench).check_none_is_missing(&findings).unwrap();
+        ground_truth(&bench).check_none_is_false(&findings).unwrap();
     }
 
     #[test]
@@ -278,22 +281,25 @@ mod tests {
         bench.image.replaced.insert(4);
         bench.publish();
         assert_violation(
-            knowledge(&bench).check_none_is_missing(&finding("node-down", 4)),
+            ground_truth(&bench).check_none_is_missing(&finding("node-down", 4)),
             "node 4 is replaced",
         );
         let findings = finding("node-replaced", 4);
-        knowledge(&bench).check_none_is_missing(&findings).unwrap();
-        knowledge(&bench).check_none_is_false(&findings).unwrap();
+        ground_truth(&bench).check_none_is_missing(&findings).unwrap();
+        ground_truth(&bench).check_none_is_false(&findings).unwrap();
     }
 
     #[test]
     fn a_dead_node_and_a_missing_listener_need_findings() {
         let mut bench = bench();
         bench.nodes.remove(&3);
-        assert_violation(knowledge(&bench).check_none_is_missing(&finding("node-down", 2)), "node 3 is down");
+        assert_violation(
+            ground_truth(&bench).check_none_is_missing(&finding("node-down", 2)),
+            "node 3 is down",
+        );
         let down = finding("node-down", 3);
-        knowledge(&bench).check_none_is_missing(&down).unwrap();
+        ground_truth(&bench).check_none_is_missing(&down).unwrap();
         bench.nodes.get_mut(&1).unwrap().setup.serves_kafka = true;
-        assert_violation(knowledge(&bench).check_none_is_missing(&down), "node 2 has no Kafka listener");
+        assert_violation(ground_truth(&bench).check_none_is_missing(&down), "node 2 has no Kafka listener");
     }
 }

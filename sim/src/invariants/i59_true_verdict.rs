@@ -1,5 +1,5 @@
-//! I59: the cluster does not call itself healthy while it has had a defect for some seconds. Source: hazards 76 to 78 in
-//! hazards.md.
+//! I59: the cluster does not report itself healthy while it has had a defect for some seconds. Source: hazards 76 to 78
+//! in hazards.md.
 //!
 //! It holds under all faults, because a cluster that cannot tell must not say "healthy" either.
 //!

@@ -1,5 +1,5 @@
-//! I60: no live member is expelled, and no live node is fenced, when a node returns that could not hear them. Source:
-//! hazard 29 in hazards.md.
+//! I60: no live member is expelled, and no live node is fenced, when a node that could not receive their heartbeats
+//! returns. Source: hazard 29 in hazards.md.
 //!
 //! A member is live if it is in its group when the fault ends, was there before it, and has not given up its partitions
 //! meanwhile. That holds only without other faults, so the condition `deaf-coordinator` makes the check.

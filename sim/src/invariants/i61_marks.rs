@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 named!("I61-marks");
 
-/// The marks since a load began.
+/// The nodes that were marked as slow since a load began.
 #[derive(Debug, Default)]
 pub struct Marks {
     marked: BTreeSet<u64>,
@@ -18,11 +18,11 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Takes in the nodes that are marked after a step.
+    /// Records the nodes that are marked after a step.
     ///
     /// # Errors
     /// One of them is marked for the second time.
-    pub fn see(&mut self, marked: BTreeSet<u64>) -> Check {
+    pub fn observe(&mut self, marked: BTreeSet<u64>) -> Check {
         for id in marked.difference(&self.marked) {
             let is_again = self.order.contains(id);
             self.order.push(*id);
@@ -68,12 +68,12 @@ mod tests {
         let mut marks = Marks::default();
         marks.settled(false).unwrap();
         for marked in [&[1][..], &[1], &[1, 2], &[2]] {
-            marks.see(marked.iter().copied().collect()).unwrap();
+            marks.observe(marked.iter().copied().collect()).unwrap();
         }
         assert_violation(marks.settled(true), "still marked");
-        marks.see([].into()).unwrap();
+        marks.observe([].into()).unwrap();
         marks.settled(true).unwrap();
         assert_violation(marks.settled(false), "no overload");
-        assert_violation(marks.see([1].into()), "[1, 2, 1]");
+        assert_violation(marks.observe([1].into()), "[1, 2, 1]");
     }
 }

@@ -1,7 +1,7 @@
-//! I62: a modest client on healthy nodes is served within a bound, whatever other clients do. Source: hazard 79 in
-//! hazards.md.
+//! I62: a client with a light load (a *bystander*) on healthy nodes is served within a bound, whatever other clients
+//! do. Source: hazard 79 in hazards.md.
 //!
-//! Not a [`super::Invariant`]: only a condition knows which clients are modest. Their writes, reads and commits are
+//! Not a [`super::Invariant`]: only a condition knows which clients are bystanders. Their writes, reads and commits are
 //! measured as for [I55](super::i55_latency). The first write of a new producer is not in the history, and has only the
 //! bound for every operation.
 

@@ -15,7 +15,7 @@ use super::tier_ledger::TierLedger;
 use super::transaction_ledger::TransactionLedger;
 use super::{Check, Invariant, Observation};
 use crate::copies::LostOffsets;
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
 use crate::observe::{ImageView, LogReadError, Replicas, Role, TopicView};
 use std::cell::RefCell;
@@ -29,7 +29,7 @@ pub use super::partition_ledger::{KnownRecord, PartitionLedger, ReplicaState, Un
 /// Time within which the controller learns the log ends of a node that runs and is unfenced.
 const ASKED_WITHIN_US: u64 = 5_000_000;
 
-pub type Shared = Rc<RefCell<Ledger>>;
+pub type SharedLedger = Rc<RefCell<Ledger>>;
 
 /// Simulated time, and the number of the event, which orders events within one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,7 +139,7 @@ impl Ledger {
     }
 
     /// The offset below which a replica's final log must be complete. A replica outside the ISR may still be copying,
-    /// because the cluster can begin a move at any time. So it answers only for the offsets below its own end.
+    /// because the cluster can begin a move at any time. So it is responsible only for the offsets below its own end.
     pub fn complete_below(&self, tp: &Tp, node: u64, batches: &[Batch]) -> i64 {
         if self.newest.partitions.get(tp).is_some_and(|agreed| agreed.isr.contains(&node)) {
             return i64::MAX;
@@ -148,7 +148,7 @@ impl Ledger {
     }
 
     /// Whether the partition may have offsets without a record.
-    pub fn has_holes(&self, tp: &Tp) -> bool {
+    pub fn has_gaps(&self, tp: &Tp) -> bool {
         let topic = self.topic(tp);
         topic.compacted || topic.keyed || self.has_copies
     }
@@ -162,7 +162,7 @@ impl Ledger {
     pub(super) fn observe(&mut self, seen: &Observation<'_>) {
         self.now.us = seen.now_us;
         self.touched.clear();
-        self.see_agreed(seen);
+        self.observe_metadata(seen);
         self.tiers.observe(self.newer.then_some(&self.newest));
         self.touched.extend(self.tiers.changed.iter().cloned());
         let gone: Vec<u64> = self.lives.keys().filter(|id| !seen.nodes.contains_key(id)).copied().collect();
@@ -183,11 +183,11 @@ impl Ledger {
                 .get(node)
                 .is_none_or(|last| !Arc::ptr_eq(last, &view.replicas) && *last != view.replicas)
             {
-                self.see_replicas(*node, life, &view.replicas);
+                self.observe_replicas(*node, life, &view.replicas);
             }
         }
         self.touched.retain(|tp| !self.reused.contains(&tp.topic));
-        let serving = self.see_serving(seen);
+        let serving = self.observe_serving_nodes(seen);
         for tp in self.touched.clone() {
             let partition = self.partitions.get_mut(&tp).expect("what is touched is known");
             let rotten = seen.nodes.values().filter(|view| view.rotten && view.replicas.contains_key(&tp));
@@ -205,7 +205,7 @@ impl Ledger {
     }
 
     /// Returns the nodes that have been in service for [`ASKED_WITHIN_US`].
-    fn see_serving(&mut self, seen: &Observation<'_>) -> BTreeSet<u64> {
+    fn observe_serving_nodes(&mut self, seen: &Observation<'_>) -> BTreeSet<u64> {
         let mut serving = BTreeSet::new();
         for (node, broker) in &self.newest.brokers {
             let is_registered =
@@ -235,7 +235,7 @@ impl Ledger {
         kept.collect()
     }
 
-    fn see_agreed(&mut self, seen: &Observation<'_>) {
+    fn observe_metadata(&mut self, seen: &Observation<'_>) {
         let newest = seen.nodes.values().map(|view| &view.image).max_by_key(|image| image.index);
         self.newer = newest.is_some_and(|image| image.index > self.newest.index);
         let Some(newest) = newest.filter(|_| self.newer) else { return };
@@ -282,7 +282,7 @@ impl Ledger {
         }
     }
 
-    fn see_replicas(
+    fn observe_replicas(
         &mut self,
         node: u64,
         (life, broker_epoch): (u64, Option<u64>),
@@ -405,9 +405,9 @@ impl Ledger {
                 }
                 let history = partition.unclean.epoch;
                 if let Some(sent) = self.attempts.get_mut(&attempt) {
-                    partition.see_key(*offset, sent.key);
+                    partition.observe_key(*offset, sent.key);
                     partition.place(attempt, sent.key);
-                    sent.see(*offset, history);
+                    sent.observe_at(*offset, history);
                 }
             }
             EventKind::EndRead { session, tp, latest: true, offset, asked_us } => {
@@ -430,11 +430,11 @@ impl Ledger {
                 }
             }
             EventKind::Transactional { session, step } => {
-                if let Step::StableEnd { tp, offset: end, .. }
-                | Step::Read { tp, range: Range { end, .. }, .. } = step
+                if let TransactionStep::StableEnd { tp, offset: end, .. }
+                | TransactionStep::Read { tp, range: Range { end, .. }, .. } = step
                     && let Some(partition) = self.partitions.get_mut(tp)
                 {
-                    partition.see_stable_end(*end);
+                    partition.observe_stable_end(*end);
                 }
                 let undecided = |tp: &Tp| self.partitions.get(tp).and_then(PartitionLedger::undecided);
                 self.transactions.step(*session, step, now, undecided);
@@ -462,9 +462,9 @@ impl Ledger {
         partition.promised.entry(offset).or_insert(attempt);
         let sight = KnownRecord { attempt, checksum: None, leader_epoch: None, at: now, by: session };
         partition.known_records.entry(offset).or_insert(sight);
-        partition.see_key(offset, sent.key);
+        partition.observe_key(offset, sent.key);
         partition.place(attempt, sent.key);
-        sent.see(offset, partition.unclean.epoch);
+        sent.observe_at(offset, partition.unclean.epoch);
     }
 
     /// Reads and parses the log of every replica.
@@ -491,7 +491,7 @@ impl Ledger {
 }
 
 impl SendAttempt {
-    fn see(&mut self, offset: i64, history: i32) {
+    fn observe_at(&mut self, offset: i64, history: i32) {
         if self.seen_at.is_none_or(|(_, of)| of != history) {
             self.seen_at = Some((offset, history));
         }
@@ -499,7 +499,7 @@ impl SendAttempt {
 }
 
 /// Updates the [`Ledger`] for the other invariants.
-pub struct LedgerKeeper(pub Shared);
+pub struct LedgerKeeper(pub SharedLedger);
 
 impl Invariant for LedgerKeeper {
     fn name(&self) -> &'static str {

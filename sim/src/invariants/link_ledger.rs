@@ -1,4 +1,4 @@
-//! The knowledge about two linked clusters that I36 to I40 share: the newest metadata of each, the records that clients
+//! State about two linked clusters that I36 to I40 share: the newest metadata of each, the records that clients
 //! have sent to each, and the losses that the run has brought about on purpose.
 
 use super::Observation;
@@ -105,7 +105,7 @@ impl Loss {
     }
 }
 
-/// The knowledge about one cluster.
+/// The tracked state of one cluster.
 #[derive(Debug, Default)]
 pub struct ClusterLedger {
     /// The metadata with the largest index seen on any of its nodes.
@@ -124,11 +124,11 @@ pub struct ClusterLedger {
     turned_us: u64,
 }
 
-/// The time in which the group's members use one cluster.
+/// The cluster that the group's members use, and their commits since they moved there.
 #[derive(Debug)]
-pub struct Stay {
+pub struct GroupLocation {
     pub side: Side,
-    /// Whether a commit was acknowledged since the stay began and since topics last changed their state there.
+    /// Whether a commit was acknowledged since the group moved there and since topics last changed their state there.
     pub has_committed: bool,
     /// The commits that are not acknowledged, each with its start.
     pub open_commits: BTreeMap<u64, (u64, BTreeMap<Tp, i64>)>,
@@ -144,7 +144,7 @@ pub struct LinkLedger {
     /// The records that a member of the group has read, in either cluster.
     pub processed: BTreeSet<Attempt>,
     /// `None` while the group moves.
-    pub stay: Option<Stay>,
+    pub group_location: Option<GroupLocation>,
 }
 
 impl LinkLedger {
@@ -173,8 +173,9 @@ impl LinkLedger {
     }
 
     /// Notes that the group's members start in this cluster.
-    pub fn begin_stay(&mut self, side: Side) {
-        self.stay = Some(Stay { side, has_committed: false, open_commits: BTreeMap::new() });
+    pub fn locate_group(&mut self, side: Side) {
+        self.group_location =
+            Some(GroupLocation { side, has_committed: false, open_commits: BTreeMap::new() });
     }
 
     /// Follows the nodes of one cluster. Returns its previous metadata if there is newer one.
@@ -188,7 +189,7 @@ impl LinkLedger {
         (newest.index > cluster.image.index).then(|| self.agree(side, newest.clone(), seen.now_us))
     }
 
-    /// Takes newer metadata, and returns the previous one.
+    /// Stores newer metadata, and returns the previous one.
     pub(super) fn agree(&mut self, side: Side, image: Arc<ImageView>, now_us: u64) -> Arc<ImageView> {
         let cluster = &mut self.clusters[side as usize];
         if image.links.topics != cluster.image.links.topics {
@@ -199,8 +200,10 @@ impl LinkLedger {
             cluster.pulls_since = since(&cluster.pulls_since, &[Direction::Copying, Direction::Closing]);
             cluster.open_since = since(&cluster.open_since, &[Direction::Open]);
             cluster.turned_us = now_us;
-            if let Some(stay) = self.stay.as_mut().filter(|stay| stay.side == side) {
-                stay.has_committed = false;
+            if let Some(group_location) =
+                self.group_location.as_mut().filter(|group_location| group_location.side == side)
+            {
+                group_location.has_committed = false;
             }
         }
         std::mem::replace(&mut cluster.image, image)
@@ -209,7 +212,8 @@ impl LinkLedger {
     /// Follows an event of a client of this cluster. Only the group's members read.
     pub(super) fn event(&mut self, side: Side, event: &Event) {
         let turned_us = self.cluster(side).turned_us;
-        match (&event.kind, self.stay.as_mut().filter(|stay| stay.side == side)) {
+        match (&event.kind, self.group_location.as_mut().filter(|group_location| group_location.side == side))
+        {
             (EventKind::Send { attempt, tp, key, .. }, _) => {
                 let write = Write { side, tp: tp.clone(), key: *key, sent_us: event.at_us, response: None };
                 self.writes.insert(*attempt, write);
@@ -220,12 +224,15 @@ impl LinkLedger {
                 }
             }
             (EventKind::Read { attempt, .. }, _) => self.processed.extend(*attempt),
-            (EventKind::Commit { commit, offsets, .. }, Some(stay)) => {
-                stay.open_commits.insert(*commit, (event.at_us, offsets.clone()));
+            (EventKind::Commit { commit, offsets, .. }, Some(group_location)) => {
+                group_location.open_commits.insert(*commit, (event.at_us, offsets.clone()));
             }
-            (EventKind::Committed { commit, outcome: Outcome::Acknowledged(()), .. }, Some(stay)) => {
-                let ended = stay.open_commits.remove(commit);
-                stay.has_committed |= ended.is_some_and(|(begun_us, _)| begun_us > turned_us);
+            (
+                EventKind::Committed { commit, outcome: Outcome::Acknowledged(()), .. },
+                Some(group_location),
+            ) => {
+                let ended = group_location.open_commits.remove(commit);
+                group_location.has_committed |= ended.is_some_and(|(begun_us, _)| begun_us > turned_us);
             }
             _ => {}
         }

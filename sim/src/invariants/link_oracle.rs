@@ -18,7 +18,7 @@ use strandline_testbed::bucket::SimBucket;
 pub struct LinkOracle {
     ledger: Rc<RefCell<LinkLedger>>,
     recorder: Recorder,
-    cuts: i36_same_log::Cuts,
+    cuts: i36_same_log::CheckedRewinds,
     clusters: [(Side, Vec<Box<dyn Invariant>>); 2],
 }
 
@@ -34,7 +34,7 @@ impl LinkOracle {
         bucket: Option<&SimBucket>,
     ) -> LinkOracle {
         let clusters = Side::BOTH.map(|side| (side, super::of_nodes_and_bucket(true, bucket)));
-        LinkOracle { ledger, recorder, cuts: i36_same_log::Cuts::default(), clusters }
+        LinkOracle { ledger, recorder, cuts: i36_same_log::CheckedRewinds::default(), clusters }
     }
 }
 

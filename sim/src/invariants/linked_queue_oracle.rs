@@ -1,6 +1,6 @@
 //! The oracle of a work queue whose workers move between two linked clusters.
 //!
-//! A *shift* is the time from the start of the workers in one cluster until their end. I43 to I48 judge each shift that
+//! A *shift* is the time from the start of the workers in one cluster until their end. I43 to I48 check each shift that
 //! begins in the open cluster. In a copy, the link may replace the progress at any time, and jobs then run again.
 //!
 //! Across all shifts, no job is lost (I45), made up or aborted (I46), or early (I48). A job that was accepted in a
@@ -90,7 +90,7 @@ impl Invariant for LinkedQueueOracle {
             let images = seen.nodes.range(side.nodes()).map(|(_, view)| &view.image);
             if let Some(newest) = images.max_by_key(|image| image.index).filter(|it| it.index > *index) {
                 *index = newest.index;
-                state.whole.see_open_records(newest, seen.now_us);
+                state.whole.observe_open_records(newest, seen.now_us);
             }
         }
         let nodes = state.judged.map(|side| side.views(seen.nodes)).unwrap_or_default();
@@ -167,8 +167,8 @@ mod tests {
         let outcome = Outcome::Acknowledged(());
         step(&mut oracle, 3, QueueStep::Acknowledge { call, decision }).unwrap();
         // The shift is judged too, and this history has no metadata.
-        let answered = step(&mut oracle, 4, QueueStep::Acknowledged { call, decision, outcome });
-        assert_violation(answered, "but the metadata has None");
+        let acknowledged = step(&mut oracle, 4, QueueStep::Acknowledged { call, decision, outcome });
+        assert_violation(acknowledged, "but the metadata has None");
         oracle
     }
 

@@ -26,7 +26,7 @@ pub struct MemberEpochs {
 }
 
 impl MemberEpochs {
-    /// Takes in a newer agreed state.
+    /// Records a newer agreed state.
     pub fn observe(&mut self, ledger: &Ledger) {
         for (name, group) in &ledger.newest.consumer_groups {
             let members = self.spans.entry(name.clone()).or_default();

@@ -57,7 +57,7 @@ mod i47_key_order;
 pub(crate) mod i48_timely_jobs;
 mod i49_two_tiers;
 mod i50_objects;
-mod i51_remote_answers;
+mod i51_remote_responses;
 mod i52_restorable;
 pub(crate) mod i53_tier_bounds;
 pub mod i54_whole_copies;
@@ -145,23 +145,23 @@ pub trait Invariant {
 
 /// All invariants checked during a run with one cluster; `README.md` in this directory lists them.
 pub fn all() -> Vec<Box<dyn Invariant>> {
-    all_on(&ledger::Shared::default())
+    all_on(&ledger::SharedLedger::default())
 }
 
 /// [`all`], and the invariants of tiered storage.
 pub fn with_bucket(bucket: &SimBucket) -> Vec<Box<dyn Invariant>> {
-    let ledger = ledger::Shared::default();
+    let ledger = ledger::SharedLedger::default();
     let mut all = all_on(&ledger);
     add_bucket(&mut all, &ledger, bucket);
     all
 }
 
-fn add_bucket(all: &mut Vec<Box<dyn Invariant>>, ledger: &ledger::Shared, bucket: &SimBucket) {
+fn add_bucket(all: &mut Vec<Box<dyn Invariant>>, ledger: &ledger::SharedLedger, bucket: &SimBucket) {
     ledger.borrow_mut().tiers.bucket = Some(bucket.clone());
     let of_tiers: [Box<dyn Invariant>; 5] = [
         Box::new(i49_two_tiers::TwoTiers(ledger.clone())),
         Box::new(i50_objects::Objects(ledger.clone())),
-        Box::new(i51_remote_answers::RemoteAnswers(ledger.clone())),
+        Box::new(i51_remote_responses::RemoteResponses(ledger.clone())),
         Box::new(i52_restorable::Restorable(ledger.clone())),
         Box::new(i53_tier_bounds::TierBounds(ledger.clone())),
     ];
@@ -169,7 +169,7 @@ fn add_bucket(all: &mut Vec<Box<dyn Invariant>>, ledger: &ledger::Shared, bucket
     all.splice(1..1, of_tiers);
 }
 
-fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
+fn all_on(ledger: &ledger::SharedLedger) -> Vec<Box<dyn Invariant>> {
     let shared = || ledger.clone();
     vec![
         Box::new(ledger::LedgerKeeper(shared())),
@@ -199,12 +199,12 @@ fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
         Box::new(i25_versions::Versions::default()),
         Box::new(i26_commands::Commands::new(shared())),
         Box::new(i27_intended_replicas::IntendedReplicas::new(shared())),
-        Box::new(i29_atomic::Atomic::new(shared())),
+        Box::new(i29_atomic::Atomicity::new(shared())),
         Box::new(i30_aborted_read::AbortedRead::new(shared())),
         Box::new(i31_zombies::Zombies::new(shared())),
         Box::new(i32_stable_end::StableEnd::new(shared())),
         Box::new(i33_markers::Markers::new(shared())),
-        Box::new(i35_copies::Copies::new(shared())),
+        Box::new(i35_copies::ExactlyOnceCopy::new(shared())),
         Box::new(i59_true_verdict::TrueVerdict::default()),
     ]
 }
@@ -216,7 +216,7 @@ pub fn of_nodes(has_copies: bool) -> Vec<Box<dyn Invariant>> {
 
 /// [`of_nodes`], and the invariants of tiered storage if the run has a bucket.
 pub(crate) fn of_nodes_and_bucket(has_copies: bool, bucket: Option<&SimBucket>) -> Vec<Box<dyn Invariant>> {
-    let ledger = ledger::Shared::default();
+    let ledger = ledger::SharedLedger::default();
     ledger.borrow_mut().has_copies = has_copies;
     ledger.borrow_mut().tiers.is_linked = has_copies;
     let mut all: Vec<Box<dyn Invariant>> = vec![

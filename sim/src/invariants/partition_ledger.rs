@@ -1,4 +1,4 @@
-//! The knowledge about one partition: the last observed state of each replica, the first record seen at each offset,
+//! The oracle's state of one partition: the last observed state of each replica, the first record seen at each offset,
 //! and bounds of the true high watermark.
 //!
 //! The oracle bounds the true high watermark of a partition from both sides:
@@ -26,7 +26,7 @@
 //! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
 //!
 //! Queues, backups and tiered reads have the same exceptions for an unclean election. A dead-letter topic may lack as
-//! many letters as the election can have cut.
+//! many records as the election can have cut.
 
 use super::ledger::Moment;
 use super::tier_ledger::{TierLedger, TieredPartition};
@@ -168,7 +168,7 @@ impl PartitionLedger {
         self.doubtful.as_ref().map_or(0, |range| (range.end - 1 - range.start) * self.unclean.count)
     }
 
-    pub(super) fn see_stable_end(&mut self, end: i64) {
+    pub(super) fn observe_stable_end(&mut self, end: i64) {
         if self.is_clean() {
             let highest = self.stable_ends.entry(self.ceiling).or_default();
             *highest = end.max(*highest);
@@ -201,7 +201,7 @@ impl PartitionLedger {
         key.and_then(|key| self.latest.get(&key)).is_some_and(|last| *last > offset)
     }
 
-    pub(super) fn see_key(&mut self, offset: i64, key: Option<u32>) {
+    pub(super) fn observe_key(&mut self, offset: i64, key: Option<u32>) {
         if let Some(key) = key.filter(|_| self.settings.is_some_and(|settings| settings.compacted)) {
             let last = self.latest.entry(key).or_insert(offset);
             *last = offset.max(*last);
@@ -262,7 +262,7 @@ impl PartitionLedger {
             self.void_keys(&keys);
             (self.proven, self.proof) = (0, String::new());
         }
-        self.see_lost_end(&agreed, now.us, serving);
+        self.observe_lost_end(&agreed, now.us, serving);
         if self.unclean.unsettled {
             let old_end = self.replicas.values().map(|seen| seen.view.log_end).fold(self.ceiling, i64::max);
             if let Some(doubtful) = &mut self.doubtful {
@@ -290,7 +290,7 @@ impl PartitionLedger {
 
     /// Starts a new history if a new leader's log ends at a committed record that has no good copy, or whose copies were
     /// out of reach for [`CRASH_WAIT_US`]. The records that a serving node has on a sound disk stay binding.
-    fn see_lost_end(&mut self, agreed: &PartitionView, now_us: u64, serving: &BTreeSet<u64>) {
+    fn observe_lost_end(&mut self, agreed: &PartitionView, now_us: u64, serving: &BTreeSet<u64>) {
         let epoch = agreed.leader_epoch;
         let Some(node) = agreed.leader else {
             self.leaderless_us.get_or_insert(now_us);

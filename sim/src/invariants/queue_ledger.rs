@@ -30,7 +30,7 @@ pub struct DeliveryState {
     pub locks_us: Vec<Range<u64>>,
     /// The decisions that were sent, each with its time and whether it was refused for certain.
     pub decisions: Vec<(Decision, u64, bool)>,
-    /// The time of the first answered accept, and the newest leader epoch then.
+    /// The time of the first acknowledged accept, and the newest leader epoch then.
     pub accepted: Option<(u64, i32)>,
     /// The time and the delay of the release that is known to have ended its lock.
     pub released: Option<(u64, Option<u64>)>,
@@ -147,7 +147,7 @@ impl QueueLedger {
         }
         let newest = seen.nodes.values().map(|view| &view.image).max_by_key(|image| image.index);
         let Some(newest) = newest.filter(|image| image.index > self.newest.index) else { return false };
-        self.see_open_records(newest, seen.now_us);
+        self.observe_open_records(newest, seen.now_us);
         for (tp, state) in &mut self.partitions {
             let unclean_epoch = |image: &ImageView| image.partitions.get(tp).map_or(0, |it| it.unclean_epoch);
             let before = unclean_epoch(&self.newest);
@@ -160,7 +160,7 @@ impl QueueLedger {
         true
     }
 
-    pub fn see_open_records(&mut self, image: &ImageView, now_us: u64) {
+    pub fn observe_open_records(&mut self, image: &ImageView, now_us: u64) {
         for (queue, progress) in &image.queues {
             let opened = self.opened.entry(queue.clone()).or_default();
             for (range, deliveries) in progress.open.iter().cloned() {
@@ -214,7 +214,7 @@ impl QueueLedger {
         if group.read_committed
             && let Some(partition) = self.logs.partitions.get_mut(&job.tp)
         {
-            partition.see_stable_end(delivery.offset + 1);
+            partition.observe_stable_end(delivery.offset + 1);
         }
         self.calls.entry((group.name, job.attempt)).or_default().push(call);
         let mut leaders = self.partitions[&job.tp].led_until_us.iter();

@@ -1,9 +1,9 @@
 //! Test support for the oracle: runs one [`Invariant`] with its own ledger on artificial histories and
 //! cluster states.
 
-use super::ledger::{Ledger, LedgerKeeper, Shared};
+use super::ledger::{Ledger, LedgerKeeper, SharedLedger};
 use super::{Check, Invariant, Observation};
-use crate::history::transactions::{COPIERS, Step, Transaction};
+use crate::history::transactions::{COPIERS, Transaction, TransactionStep};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
 use crate::observe::{
     BrokerView, GroupView, ImageView, LogReadError, Logs, NodeView, PartitionView, RaftView, ReplicaView,
@@ -29,7 +29,7 @@ pub fn settings() -> TopicSettings {
 pub struct TestBench {
     keeper: LedgerKeeper,
     under_test: Box<dyn Invariant>,
-    pub ledger: Shared,
+    pub ledger: SharedLedger,
     pub now_us: u64,
     pub nodes: BTreeMap<u64, NodeView>,
     pub image: ImageView,
@@ -38,12 +38,12 @@ pub struct TestBench {
 
 impl TestBench {
     /// Creates three nodes. Node 1 leads `t-0` in epoch 1, and all three are in the ISR.
-    pub fn new(make: impl FnOnce(Shared) -> Box<dyn Invariant>) -> TestBench {
+    pub fn new(make: impl FnOnce(SharedLedger) -> Box<dyn Invariant>) -> TestBench {
         TestBench::of(settings(), make)
     }
 
-    pub fn of(settings: TopicSettings, make: impl FnOnce(Shared) -> Box<dyn Invariant>) -> TestBench {
-        let ledger: Shared = std::rc::Rc::new(std::cell::RefCell::new(Ledger::default()));
+    pub fn of(settings: TopicSettings, make: impl FnOnce(SharedLedger) -> Box<dyn Invariant>) -> TestBench {
+        let ledger: SharedLedger = std::rc::Rc::new(std::cell::RefCell::new(Ledger::default()));
         let broker = |id| (id, BrokerView { epoch: 1, fenced: false });
         let agreed = PartitionView {
             replicas: vec![1, 2, 3],
@@ -144,7 +144,7 @@ impl TestBench {
     /// the others have more, up to `old_end`.
     pub fn elect_uncleanly(&mut self, kept: i64, old_end: i64) {
         self.commit_to(kept);
-        self.take(READER, Step::StableEnd { tp: tp(), offset: kept, is_listed: false }).unwrap();
+        self.take(READER, TransactionStep::StableEnd { tp: tp(), offset: kept, is_listed: false }).unwrap();
         self.ends(&[(1, old_end), (3, old_end)]);
         self.elect(2, 2);
         self.agree(|agreed| (agreed.isr, agreed.unclean_epoch) = ([2].into(), 2));
@@ -290,7 +290,7 @@ impl TestBench {
 
     // ---- transactions ----
 
-    pub fn take(&mut self, session: Session, step: Step) -> Check {
+    pub fn take(&mut self, session: Session, step: TransactionStep) -> Check {
         self.record(EventKind::Transactional { session, step })
     }
 
@@ -298,21 +298,21 @@ impl TestBench {
     pub fn write_in(&mut self, transaction: u64, attempt: u64, offset: i64) -> Check {
         let transaction = Transaction(transaction);
         let attempt = Attempt(attempt);
-        self.take(WRITER, Step::Write { transaction, attempt, tp: tp(), key: 0, copy_of: None })?;
-        self.take(WRITER, Step::Written { attempt, offset })
+        self.take(WRITER, TransactionStep::Write { transaction, attempt, tp: tp(), key: 0, copy_of: None })?;
+        self.take(WRITER, TransactionStep::Written { attempt, offset })
     }
 
     /// Asks for a commit or an abort, with this outcome.
     pub fn end(&mut self, transaction: u64, commit: bool, outcome: Outcome<()>) -> Check {
         let transaction = Transaction(transaction);
-        self.take(WRITER, Step::Ends { transaction, commit })?;
-        self.take(WRITER, Step::Ended { transaction, commit, outcome })
+        self.take(WRITER, TransactionStep::Ends { transaction, commit })?;
+        self.take(WRITER, TransactionStep::Ended { transaction, commit, outcome })
     }
 
     /// Passes a range and gets these offsets and attempts.
     pub fn read_committed(&mut self, range: Range<i64>, records: &[(i64, u64)]) -> Check {
         let records = records.iter().map(|(offset, attempt)| (*offset, Some(Attempt(*attempt)))).collect();
-        self.take(READER, Step::Read { tp: tp(), range, records })
+        self.take(READER, TransactionStep::Read { tp: tp(), range, records })
     }
 
     /// Sets the agreed offset of the copier, and steps.

@@ -8,7 +8,7 @@
 //! them.
 
 use super::ledger::Moment;
-use crate::history::transactions::{Step, Transaction};
+use crate::history::transactions::{Transaction, TransactionStep};
 use crate::history::{Attempt, Outcome, Session, Tp};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -72,12 +72,12 @@ impl TransactionLedger {
     pub(super) fn step(
         &mut self,
         session: Session,
-        step: &Step,
+        step: &TransactionStep,
         now: Moment,
         undecided: impl Fn(&Tp) -> Option<Range<i64>>,
     ) {
         match step {
-            Step::Write { transaction, attempt, tp, key, copy_of } => {
+            TransactionStep::Write { transaction, attempt, tp, key, copy_of } => {
                 let transaction = *transaction;
                 let tp = tp.clone();
                 let key = *key;
@@ -86,18 +86,18 @@ impl TransactionLedger {
                 let write = WriteState { transaction, tp, key, copy_of, offset: None, is_read: false };
                 self.writes.insert(*attempt, write);
             }
-            Step::Written { attempt, offset } => {
+            TransactionStep::Written { attempt, offset } => {
                 if let Some(write) = self.writes.get_mut(attempt) {
                     write.offset.get_or_insert(*offset);
                 }
             }
-            Step::Ends { transaction, commit: true } => {
+            TransactionStep::Ends { transaction, commit: true } => {
                 self.transactions.entry(*transaction).or_default().commit_asked.get_or_insert(now);
             }
-            Step::Ended { transaction, commit: true, outcome } => {
+            TransactionStep::Ended { transaction, commit: true, outcome } => {
                 self.transactions.entry(*transaction).or_default().commit_outcome = Some(outcome.clone());
             }
-            Step::Read { tp, records, .. } => {
+            TransactionStep::Read { tp, records, .. } => {
                 let undecided = undecided(tp).unwrap_or_default();
                 let records = records.iter().filter(|(offset, _)| !undecided.contains(offset));
                 for (offset, attempt) in records.filter_map(|(offset, one)| Some((*offset, (*one)?))) {

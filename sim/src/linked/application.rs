@@ -1,10 +1,10 @@
-//! The acts of a run in which the [billing application](crate::workload::applications::billing) replaces the usual
-//! clients. Its group moves with the topics, and no operator tells the link where it runs. I41 judges.
+//! The actions of a run in which the [billing application](crate::workload::applications::billing) replaces the usual
+//! clients. Its group moves with the topics, and no operator tells the link where it runs. I41 checks the run.
 
-use super::clients::Job;
-use super::{Kind, Pair};
+use super::clients::ClientKind;
+use super::{ClusterPair, LinkKind};
 use crate::invariants::i40_caught_up::{self as i40, WITHIN};
-use crate::invariants::i41_results::{self as i41, Snapshot};
+use crate::invariants::i41_results::{self as i41, ApplicationState};
 use crate::invariants::link_ledger::Side;
 use crate::invariants::{Check, i19_liveness as i19};
 use crate::observe::Facts;
@@ -15,7 +15,7 @@ use rand::seq::SliceRandom;
 use std::rc::Rc;
 use strandline_client::{AclOperation, AclResource, AclRule, Client, Error, Quota, QuotaName};
 
-/// The beginnings of the [facts](Facts) that the administrator changes.
+/// Prefixes of the [facts](Facts) that the administrator changes.
 const ADMINISTERED: [&str; 4] = ["user ", "rule ", "quota ", "retention.ms of topic purchases"];
 /// Longer than any jump of a clock.
 const RETENTION_MS: u64 = 1_000_000_000_000;
@@ -23,7 +23,7 @@ const RETENTION_MS: u64 = 1_000_000_000_000;
 const QUICK_SWITCHES: usize = 7;
 
 #[derive(Clone, Copy, Debug)]
-enum Act {
+enum Action {
     Move,
     ThereAndBack,
     StrayMember,
@@ -32,36 +32,36 @@ enum Act {
     QuickSwitch,
 }
 
-impl Pair<'_, '_> {
-    /// The script of an exploration: each act once in random order, and more until the time is up.
+impl ClusterPair<'_, '_> {
+    /// The script of an exploration: each action once in random order, and more until the time is up.
     pub fn explore_with_application(&mut self) -> Result<(), Failure> {
-        self.calmly(Self::administer)?;
+        self.without_faults(Self::administer)?;
         self.disturb();
         self.link()?;
         self.audit()?;
-        let mut acts = vec![Act::Move, Act::StrayMember, Act::DeletedKeys];
+        let mut actions = vec![Action::Move, Action::StrayMember, Action::DeletedKeys];
         match self.kind {
-            Kind::Migration => acts.push(Act::ThereAndBack),
-            Kind::Mirror => acts.extend([Act::LostCluster, Act::QuickSwitch]),
+            LinkKind::Migration => actions.push(Action::ThereAndBack),
+            LinkKind::Mirror => actions.extend([Action::LostCluster, Action::QuickSwitch]),
         }
-        acts.shuffle(&mut self.rng);
-        for (played, act) in acts.iter().cycle().enumerate() {
-            if played >= acts.len() && self.now_us() >= self.until_us {
+        actions.shuffle(&mut self.rng);
+        for (played, action) in actions.iter().cycle().enumerate() {
+            if played >= actions.len() && self.now_us() >= self.until_us {
                 break;
             }
-            self.note(format_args!("act: {act:?}"));
-            match act {
-                Act::Move => self.move_application()?,
-                Act::ThereAndBack => (0..2).try_for_each(|_| self.move_application())?,
-                Act::QuickSwitch => self.without_sink(|pair| pair.calmly(Self::switch_quickly))?,
-                Act::StrayMember => self.start_stray_member()?,
-                Act::DeletedKeys => {
+            self.note(format_args!("act: {action:?}"));
+            match action {
+                Action::Move => self.move_application()?,
+                Action::ThereAndBack => (0..2).try_for_each(|_| self.move_application())?,
+                Action::QuickSwitch => self.without_sink(|pair| pair.without_faults(Self::switch_quickly))?,
+                Action::StrayMember => self.start_stray_member()?,
+                Action::DeletedKeys => {
                     if !self.is_pulled() {
                         self.move_application()?;
                     }
                     self.delete_keys_unseen()?;
                 }
-                Act::LostCluster => self.lose_cluster_under_application()?,
+                Action::LostCluster => self.lose_cluster_under_application()?,
             }
         }
         Ok(())
@@ -78,15 +78,15 @@ impl Pair<'_, '_> {
         self.disturb();
         self.pass(1_000..4_000)?;
         match self.rng.random_bool(0.7) {
-            true => self.stop_clients(from, Job::Member)?,
-            false => self.kill_clients(from, Job::Member),
+            true => self.stop_clients(from, ClientKind::Member)?,
+            false => self.kill_clients(from, ClientKind::Member),
         }
-        let facts = self.calmly(Self::administer)?;
+        let facts = self.without_faults(Self::administer)?;
         self.switch()?;
         self.check_facts(to, &facts).map_err(Failure::Safety)?;
-        if self.kind == Kind::Migration {
+        if self.kind == LinkKind::Migration {
             // An old cluster cannot ask for offsets, and a new one waits for them for only some seconds.
-            self.calmly(|pair| {
+            self.without_faults(|pair| {
                 pair.within(WITHIN, i41::NAME, "the group's offsets did not follow it", |pair| {
                     let [left, found] = [from, to].map(|side| billing::offsets(&pair.image(side)));
                     if left == found { Ok(()) } else { Err(format!("{left:?} in {from}, {found:?} in {to}")) }
@@ -100,7 +100,7 @@ impl Pair<'_, '_> {
 
     /// Switches between mirrors that nothing delays. During a slow one, the link copies the changes by itself.
     fn switch_quickly(&mut self) -> Result<(), Failure> {
-        self.stop_clients(self.open, Job::Member)?;
+        self.stop_clients(self.open, ClientKind::Member)?;
         for _ in 0..QUICK_SWITCHES {
             self.pass(0..2_000)?;
             let to = self.open.other();
@@ -116,15 +116,15 @@ impl Pair<'_, '_> {
     /// A member joins in the closed cluster by mistake. The group goes on in the open one, and is deployed again later.
     fn start_stray_member(&mut self) -> Result<(), Failure> {
         let open = self.open;
-        self.calmly(|pair| {
+        self.without_faults(|pair| {
             // The cluster may refuse it.
             let _ =
-                pair.attempt(open.other(), "join", async |here, _| billing::join_by_mistake(here).await)?;
+                pair.attempt(open.other(), "join", async |local, _| billing::join_by_mistake(local).await)?;
             pair.await_billing()
         })?;
         self.disturb();
         self.pass(0..3_000)?;
-        self.stop_clients(open, Job::Member)?;
+        self.stop_clients(open, ClientKind::Member)?;
         self.pass(2_000..7_000)?;
         self.start_members(open);
         self.audit()
@@ -134,10 +134,10 @@ impl Pair<'_, '_> {
     fn lose_cluster_under_application(&mut self) -> Result<(), Failure> {
         let gone = self.open;
         self.pass(2_500..4_000)?;
-        let doomed = self.calmly(Self::promote)?;
+        let at_risk = self.without_faults(Self::promote)?;
         let billing = self.billing();
         let promoted_us = self.now_us();
-        let facts = self.calmly(|pair| {
+        let facts = self.without_faults(|pair| {
             pair.within(pair.recovers_within, i19::NAME, "the promoted cluster took no schema", |_| {
                 match billing.results.borrow().schemas.last_key_value() {
                     Some((_, schema)) if schema.registered_us > promoted_us => Ok(()),
@@ -146,7 +146,7 @@ impl Pair<'_, '_> {
             })?;
             pair.administer()
         })?;
-        self.rejoin(gone, &doomed)?;
+        self.rejoin(gone, &at_risk)?;
         self.audit()?;
         self.check_facts(self.open, &facts).map_err(Failure::Safety)
     }
@@ -160,10 +160,11 @@ impl Pair<'_, '_> {
         results.check(&format!("{} after its promotion", self.open), &state).map_err(Failure::Safety)
     }
 
-    /// Rests, lets the biller catch up, and checks its results. A mirror must get the schemas and the administrator's changes.
+    /// Runs a fault-free phase, lets the biller catch up, and checks its results. A mirror must get the schemas and the
+    /// administrator's changes.
     fn audit(&mut self) -> Result<(), Failure> {
-        self.calmly(|pair| {
-            pair.rest()?;
+        self.without_faults(|pair| {
+            pair.recover_and_compare()?;
             let open = pair.open;
             let begun_us = pair.now_us();
             let facts = pair.facts(open);
@@ -181,18 +182,18 @@ impl Pair<'_, '_> {
         })
     }
 
-    fn snapshot(&mut self) -> Result<Snapshot, Failure> {
+    fn snapshot(&mut self) -> Result<ApplicationState, Failure> {
         self.without_sink(|pair| {
-            pair.insist(pair.open, "audit", async |here, _| billing::snapshot(here).await)
+            pair.retry_until_success(pair.open, "audit", async |local, _| billing::snapshot(local).await)
         })
     }
 
     /// Runs `script` while the sink, if there is one, keeps no transaction open.
     pub(super) fn without_sink<T>(&mut self, script: impl FnOnce(&mut Self) -> T) -> T {
         let Some(billing) = self.billing.clone() else { return script(self) };
-        let before = billing.sink_rests.replace(true);
+        let before = billing.is_sink_paused.replace(true);
         let result = script(self);
-        billing.sink_rests.set(before);
+        billing.is_sink_paused.set(before);
         result
     }
 
@@ -206,10 +207,12 @@ impl Pair<'_, '_> {
 
     /// Changes users, rules, a quota and a topic setting in the open one of two mirrors, and returns them.
     fn administer(&mut self) -> Result<Facts, Failure> {
-        if self.kind == Kind::Mirror {
+        if self.kind == LinkKind::Mirror {
             self.converge(self.open)?;
             let number = self.now_us() / 1_000;
-            self.insist(self.open, "administer", async move |here, _| replace_user(&here, number).await)?;
+            self.retry_until_success(self.open, "administer", async move |local, _| {
+                replace_user(&local, number).await
+            })?;
         }
         Ok(self.facts(self.open))
     }
@@ -217,7 +220,7 @@ impl Pair<'_, '_> {
     /// The administered facts of a mirror whose nodes run.
     fn facts(&self, side: Side) -> Facts {
         let views = self.harness.world.views().range(side.nodes()).map(|(_, view)| view);
-        let newest = views.max_by_key(|view| view.image.index).filter(|_| self.kind == Kind::Mirror);
+        let newest = views.max_by_key(|view| view.image.index).filter(|_| self.kind == LinkKind::Mirror);
         let mut facts = newest.map(|view| view.facts()).unwrap_or_default();
         facts.retain(|name, _| ADMINISTERED.iter().any(|start| name.starts_with(start)));
         facts

@@ -3,7 +3,7 @@
 //! Producers of the closed cluster keep sending, because it must refuse them. Only those of a cluster without a link, and
 //! of a cluster that is lost, are stopped.
 
-use super::{EVENTS, Kind, ORDERS, Pair, transactional};
+use super::{ClusterPair, EVENTS, LinkKind, ORDERS, transactional};
 use crate::history::Acks;
 use crate::invariants::i19_liveness;
 use crate::invariants::link_ledger::Side;
@@ -11,7 +11,7 @@ use crate::run_plan::{GROUP, TopicPlan};
 use crate::workload::Signal;
 use crate::workload::applications::billing::Program;
 use crate::workload::group::{self, MemberPlan};
-use crate::workload::kafka::{KafkaProducer, KafkaUser};
+use crate::workload::kafka::{KafkaClient, KafkaProducer};
 use crate::workload::produce::{self, ProducerPlan, TopicKind};
 use crate::world::{ClientSoftware, Failure, GRPC_PORT, KAFKA_PORT, software};
 use rand::RngExt;
@@ -21,14 +21,14 @@ use strandline_client::Compression;
 
 /// The topics that the group reads.
 pub(super) const SUBSCRIBED: [&str; 2] = [EVENTS, ORDERS];
-/// Mean time between two records of a producer. No producer rests for a second, so none looks quiet.
+/// Mean time between two records of a producer. No producer pauses for a whole second, so none looks quiet.
 const PAUSE: Duration = Duration::from_millis(80);
 const BURST: u32 = 4;
 /// Time limit for clients to end: a producer's delivery timeout and a margin.
 const ENDING: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Job {
+pub(super) enum ClientKind {
     Writer,
     Member,
     /// A worker of the [queue](super::queues).
@@ -37,31 +37,31 @@ pub(super) enum Job {
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    running: Vec<Running>,
+    running: Vec<RunningClient>,
     started: usize,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningClient {
     name: String,
     side: Side,
-    job: Job,
+    client_kind: ClientKind,
     stop: Signal,
 }
 
-impl Pair<'_, '_> {
-    /// Whether this cluster has clients with this job.
-    pub(super) fn has_clients(&self, side: Side, job: Job) -> bool {
-        self.clients.running.iter().any(|client| (client.side, client.job) == (side, job))
+impl ClusterPair<'_, '_> {
+    /// Whether this cluster has clients of this kind.
+    pub(super) fn has_clients(&self, side: Side, client_kind: ClientKind) -> bool {
+        self.clients.running.iter().any(|client| (client.side, client.client_kind) == (side, client_kind))
     }
 
     /// The cluster that the group's members use.
     pub(super) fn group_side(&self) -> Side {
-        if self.has_clients(Side::New, Job::Member) { Side::New } else { Side::Old }
+        if self.has_clients(Side::New, ClientKind::Member) { Side::New } else { Side::Old }
     }
 
     pub(super) fn start_writers(&mut self, side: Side) {
-        if self.deploy(side, Job::Writer, &[Program::Seller, Program::Sink]) {
+        if self.deploy(side, ClientKind::Writer, &[Program::Seller, Program::Sink]) {
             return;
         }
         for topic in self.harness.plan.topics.clone() {
@@ -80,10 +80,10 @@ impl Pair<'_, '_> {
         let name = topic.name.clone();
         let partitions = topic.settings.partitions;
         let stopped = stop.clone();
-        let goes_back = self.kind == Kind::Migration && side == Side::New;
+        let goes_back = self.kind == LinkKind::Migration && side == Side::New;
         let (role, code) = match &*topic.name {
-            ORDERS if !goes_back || self.has_extras => {
-                // On the way back, each offset without a record takes a transaction in the old cluster.
+            ORDERS if !goes_back || self.has_extra_actions => {
+                // In the migration back, each offset without a record takes a transaction in the old cluster.
                 let pause_ms = if goes_back { 1_500 } else { 400 };
                 let code = async move |world| {
                     transactional::write(world, &bootstrap, ORDERS, pause_ms, &stopped).await
@@ -104,7 +104,7 @@ impl Pair<'_, '_> {
                     value_bytes: 200,
                     version: self.rng.random_range(9..=13),
                 };
-                ("kafka-producer", KafkaUser::Producer(plan).software(stopped))
+                ("kafka-producer", KafkaClient::Producer(plan).software(stopped))
             }
             _ => {
                 let plan = ProducerPlan {
@@ -124,14 +124,14 @@ impl Pair<'_, '_> {
                 ("producer", software(code))
             }
         };
-        self.add_client(side, Job::Writer, role, stop, code);
+        self.add_client(side, ClientKind::Writer, role, stop, code);
     }
 
     pub(super) fn start_members(&mut self, side: Side) {
-        if self.deploy(side, Job::Member, &[Program::Biller]) {
+        if self.deploy(side, ClientKind::Member, &[Program::Biller]) {
             return;
         }
-        self.ledger.borrow_mut().begin_stay(side);
+        self.ledger.borrow_mut().locate_group(side);
         for _ in 0..self.rng.random_range(1..=2) {
             let plan = MemberPlan {
                 poll_records: 50,
@@ -147,18 +147,18 @@ impl Pair<'_, '_> {
             let stop = Signal::default();
             let stopped = stop.clone();
             let code = async move |world| group::join(world, plan.clone(), stopped.clone()).await;
-            self.add_client(side, Job::Member, "member", stop, software(code));
+            self.add_client(side, ClientKind::Member, "member", stop, software(code));
         }
     }
 
     /// Starts programs of the application. Returns `false` if the run has the usual clients instead.
-    fn deploy(&mut self, side: Side, job: Job, programs: &[Program]) -> bool {
+    fn deploy(&mut self, side: Side, client_kind: ClientKind, programs: &[Program]) -> bool {
         let Some(billing) = self.billing.clone() else { return false };
         for program in programs {
             let bootstrap = Self::addresses(side, GRPC_PORT).join(",");
             let stop = Signal::default();
             let code = program.software(billing.clone(), bootstrap, stop.clone());
-            self.add_client(side, job, program.name(), stop, code);
+            self.add_client(side, client_kind, program.name(), stop, code);
         }
         true
     }
@@ -166,7 +166,7 @@ impl Pair<'_, '_> {
     pub(super) fn add_client(
         &mut self,
         side: Side,
-        job: Job,
+        client_kind: ClientKind,
         role: &str,
         stop: Signal,
         code: ClientSoftware,
@@ -181,19 +181,19 @@ impl Pair<'_, '_> {
             }
         };
         self.harness.world.add_client(&name, software(code));
-        self.clients.running.push(Running { name, side, job, stop });
+        self.clients.running.push(RunningClient { name, side, client_kind, stop });
     }
 
     /// Asks clients to end, and waits for that.
-    pub(super) fn stop_clients(&mut self, side: Side, job: Job) -> Result<(), Failure> {
-        let names = self.dismiss(side, job);
+    pub(super) fn stop_clients(&mut self, side: Side, client_kind: ClientKind) -> Result<(), Failure> {
+        let names = self.dismiss(side, client_kind);
         let have_ended =
             |pair: &Self| match names.iter().find(|name| pair.harness.world.client_is_running(name)) {
                 Some(name) => Err(format!("{name} still runs")),
                 None => Ok(()),
             };
         if self.poll(ENDING / 6, have_ended)?.is_err() {
-            self.calmly(|pair| {
+            self.without_faults(|pair| {
                 pair.within(ENDING, i19_liveness::NAME, "the clients did not end", have_ended)
             })?;
         }
@@ -203,18 +203,21 @@ impl Pair<'_, '_> {
     }
 
     /// Kills clients for good.
-    pub(super) fn kill_clients(&mut self, side: Side, job: Job) {
-        for name in self.dismiss(side, job) {
+    pub(super) fn kill_clients(&mut self, side: Side, client_kind: ClientKind) {
+        for name in self.dismiss(side, client_kind) {
             self.harness.world.crash_client(&name);
         }
     }
 
     /// Tells clients to stop, and returns their names.
-    fn dismiss(&mut self, side: Side, job: Job) -> Vec<String> {
-        if job == Job::Member && self.has_clients(side, job) {
-            self.ledger.borrow_mut().stay = None;
+    fn dismiss(&mut self, side: Side, client_kind: ClientKind) -> Vec<String> {
+        if client_kind == ClientKind::Member && self.has_clients(side, client_kind) {
+            self.ledger.borrow_mut().group_location = None;
         }
-        let meant = self.clients.running.extract_if(.., |client| (client.side, client.job) == (side, job));
+        let meant = self
+            .clients
+            .running
+            .extract_if(.., |client| (client.side, client.client_kind) == (side, client_kind));
         meant.inspect(|client| client.stop.set()).map(|client| client.name).collect()
     }
 }

@@ -1,8 +1,8 @@
-//! The act in which a link misses the tombstones of a compacted topic: it is paused or cut off for longer than
+//! The action in which a link misses the tombstones of a compacted topic: it is paused or cut off for longer than
 //! `delete.retention.ms`. The copy must then have the same live keys, or the link must say that it may not (I41).
 
 use super::operator::LINK;
-use super::{Pair, topic};
+use super::{ClusterPair, topic};
 use crate::invariants::i40_caught_up::WITHIN;
 use crate::invariants::i41_results::broken;
 use crate::invariants::link_ledger::Side;
@@ -20,27 +20,27 @@ const VALUE_BYTES: usize = 2_500;
 /// Most writes that give the cleaner a reason to run. A clock that has jumped may keep a tombstone for longer.
 const ROUNDS: usize = 15;
 
-impl Pair<'_, '_> {
-    /// Plays the act, once in a run. Ends with a rest.
+impl ClusterPair<'_, '_> {
+    /// Runs the action, at most once in a run. Ends with a fault-free phase.
     pub(super) fn delete_keys_unseen(&mut self) -> Result<(), Failure> {
         if self.harness.plan.topics.iter().any(|topic| topic.name == PRICES) {
             return Ok(());
         }
-        self.calmly(Self::miss_tombstone)?;
+        self.without_faults(Self::miss_tombstone)?;
         self.kill_a_leader()?;
-        self.calmly(|pair| {
-            pair.rest()?;
+        self.without_faults(|pair| {
+            pair.recover_and_compare()?;
             if let Some(difference) = pair.compare_keys()? {
                 pair.expect_warnings(&difference)?;
             }
-            // Otherwise the faults of later acts would outlast the tombstones too.
-            pair.insist(pair.open, "keep tombstones", async |here, _| {
-                here.admin().alter_topic(PRICES, [(RETENTION.to_owned(), "864000000".to_owned())], []).await
+            // Otherwise the faults of later actions would outlast the tombstones too.
+            pair.retry_until_success(pair.open, "keep tombstones", async |local, _| {
+                local.admin().alter_topic(PRICES, [(RETENTION.to_owned(), "864000000".to_owned())], []).await
             })?;
-            pair.insist(pair.copying_side(), "start --again", async |here, _| {
-                here.admin().links().copy_again(LINK, &[PRICES.to_owned()]).await
+            pair.retry_until_success(pair.copying_side(), "start --again", async |local, _| {
+                local.admin().links().copy_again(LINK, &[PRICES.to_owned()]).await
             })?;
-            pair.rest()?;
+            pair.recover_and_compare()?;
             pair.compare_keys()?
                 .map_or(Ok(()), |what| broken(format!("after a new copy, {what}")))
                 .map_err(Failure::Safety)
@@ -61,11 +61,13 @@ impl Pair<'_, '_> {
         self.harness.plan.topics.push(prices);
         self.put(DELETED, true)?;
         self.put("kept", true)?;
-        self.rest()?;
+        self.recover_and_compare()?;
         self.pass(0..3_000)?;
         let cut = self.rng.random_bool(0.4).then(|| self.separate());
         if cut.is_none() {
-            self.insist(copy, "pause", async |here, _| here.admin().links().pause(LINK).await)?;
+            self.retry_until_success(copy, "pause", async |local, _| {
+                local.admin().links().pause(LINK).await
+            })?;
         }
         self.pass(500..1_000)?;
         self.put(DELETED, false)?;
@@ -77,7 +79,7 @@ impl Pair<'_, '_> {
             }
         }
         cut.into_iter().for_each(|cut| self.harness.repair(cut));
-        self.insist(copy, "resume", async |here, _| here.admin().links().resume(LINK).await)
+        self.retry_until_success(copy, "resume", async |local, _| local.admin().links().resume(LINK).await)
     }
 
     fn expect_warnings(&mut self, difference: &str) -> Result<(), Failure> {
@@ -95,8 +97,8 @@ impl Pair<'_, '_> {
             }
             self.pass(1_000..2_000)?;
         }
-        let verified = self.insist(copy, "verify", async |here, _| {
-            here.admin().links().verify(LINK, &TopicPartition::new(PRICES, 0), true, |_| {}).await
+        let verified = self.retry_until_success(copy, "verify", async |local, _| {
+            local.admin().links().verify(LINK, &TopicPartition::new(PRICES, 0), true, |_| {}).await
         })?;
         match verified.difference {
             Some(_) => Ok(()),
@@ -106,10 +108,10 @@ impl Pair<'_, '_> {
 
     /// Writes a value or a tombstone to the open cluster.
     fn put(&mut self, key: &'static str, has_value: bool) -> Result<(), Failure> {
-        self.insist(self.open, &format!("write the key {key}"), async move |here, _| {
+        self.retry_until_success(self.open, &format!("write the key {key}"), async move |local, _| {
             let record = Record::to(PRICES).key(key);
             let record = if has_value { record.value(vec![b'x'; VALUE_BYTES]) } else { record };
-            here.producer().compression(Compression::None).build()?.send_and_wait(record).await.map(drop)
+            local.producer().compression(Compression::None).build()?.send_and_wait(record).await.map(drop)
         })
     }
 
@@ -125,7 +127,7 @@ impl Pair<'_, '_> {
     }
 
     fn keys(&mut self, side: Side) -> Result<BTreeMap<Bytes, bool>, Failure> {
-        self.insist(side, "read the keys", async |here, _| read_keys(&here).await)
+        self.retry_until_success(side, "read the keys", async |local, _| read_keys(&local).await)
     }
 }
 

@@ -1,9 +1,10 @@
-//! The acts that lose acknowledged records: an unclean election in the open cluster, and the loss of that whole cluster.
+//! The actions that lose acknowledged records: an unclean election in the open cluster, and the loss of that whole
+//! cluster.
 
-use super::clients::Job;
+use super::clients::ClientKind;
+use super::fault_free::Logs;
 use super::operator::LINK;
-use super::rest::Logs;
-use super::{LOGS, ORDERS, Pair};
+use super::{ClusterPair, LOGS, ORDERS};
 use crate::faults::FaultKind;
 use crate::history::{Attempt, Tp};
 use crate::invariants::link_ledger::{Loss, Side};
@@ -16,41 +17,41 @@ use std::time::Duration;
 use strandline_client::links::{LinkPartition, LinkStatus};
 use strandline_storage::disk::sim::UnsyncedData;
 
-/// Time limit for each moment that an act waits for.
+/// Time limit for each moment that an action waits for.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Time in which the new leader of a copy must find the age of its newest record.
 const DATED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The circumstances in which a copy learns of a loss.
+/// The faults that hit a copy while it learns of a loss.
 #[derive(Clone, Copy, Debug)]
-pub struct Interruption {
+pub struct RewindFaults {
     /// It is cut off until the new leader's log is longer than its own, so no offset is out of range.
     pub is_cut_off: bool,
     /// Its leader loses power as soon as the rewind is agreed.
     pub loses_power: bool,
 }
 
-impl Interruption {
-    pub fn draw(rng: &mut StdRng) -> Interruption {
-        Interruption { is_cut_off: rng.random_bool(0.5), loses_power: rng.random_bool(0.5) }
+impl RewindFaults {
+    pub fn draw(rng: &mut StdRng) -> RewindFaults {
+        RewindFaults { is_cut_off: rng.random_bool(0.5), loses_power: rng.random_bool(0.5) }
     }
 }
 
 /// Records that a cluster holds although they may be lost, by partition and offset.
-type Doomed = BTreeMap<(Tp, i64), Attempt>;
+type RecordsAtRisk = BTreeMap<(Tp, i64), Attempt>;
 
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Lets an unclean election in the open cluster lose records that the copy has. Returns whether the copy had to cut
     /// some.
-    pub fn lose_records(&mut self, interruption: Interruption) -> Result<bool, Failure> {
-        self.calmly(|pair| {
-            pair.rest()?;
+    pub fn lose_records(&mut self, rewind_faults: RewindFaults) -> Result<bool, Failure> {
+        self.without_faults(|pair| {
+            pair.recover_and_compare()?;
             pair.allow_unclean_elections(true)?;
-            let doomed = pair.elect_uncleanly(interruption)?;
+            let at_risk = pair.elect_uncleanly(rewind_faults)?;
             pair.harness.heal();
-            let logs = pair.rest()?;
+            let logs = pair.recover_and_compare()?;
             pair.allow_unclean_elections(false)?;
-            pair.check_cut(&doomed, &logs)
+            pair.check_cut(&at_risk, &logs)
         })
     }
 
@@ -59,11 +60,11 @@ impl Pair<'_, '_> {
         let tp = Tp::new(LOGS, 0);
         let gone = self.open;
         let heir = self.open.other();
-        let doomed = self.calmly(|pair| {
-            pair.rest()?;
+        let at_risk = self.without_faults(|pair| {
+            pair.recover_and_compare()?;
             pair.allow_unclean_elections(true)?;
             let before = pair.image(heir).partitions[&tp].unclean_epoch;
-            pair.elect_uncleanly(Interruption { is_cut_off: false, loses_power: false })?;
+            pair.elect_uncleanly(RewindFaults { is_cut_off: false, loses_power: false })?;
             pair.harness.heal();
             let is_agreed =
                 pair.comes_true(|pair| pair.image(heir).partitions[&tp].unclean_epoch > before)?;
@@ -75,23 +76,27 @@ impl Pair<'_, '_> {
             // A cut may be too high, until the next join finds that out.
             if !is_agreed || i36_same_log::compare(&tp, &old[&tp], &new[&tp], false).is_err() {
                 pair.harness.repair(cut);
-                pair.rest()?;
+                pair.recover_and_compare()?;
                 return pair.allow_unclean_elections(false).map(|()| None);
             }
-            let doomed = pair.promote()?;
+            let at_risk = pair.promote()?;
             pair.set_unclean_elections(false)?;
             pair.harness.repair(cut);
-            Ok(Some(doomed))
+            Ok(Some(at_risk))
         })?;
-        doomed.map_or(Ok(()), |doomed| self.rejoin(gone, &doomed).map(drop))
+        at_risk.map_or(Ok(()), |at_risk| self.rejoin(gone, &at_risk).map(drop))
     }
 
     /// Changes the setting of the fragile topic in the open cluster.
     fn set_unclean_elections(&mut self, allowed: bool) -> Result<(), Failure> {
-        self.insist(self.open, &format!("allow unclean elections: {allowed}"), async move |here, _| {
-            let setting = ("unclean.leader.election.enable".to_owned(), allowed.to_string());
-            here.admin().alter_topic(LOGS, [setting], []).await
-        })
+        self.retry_until_success(
+            self.open,
+            &format!("allow unclean elections: {allowed}"),
+            async move |local, _| {
+                let setting = ("unclean.leader.election.enable".to_owned(), allowed.to_string());
+                local.admin().alter_topic(LOGS, [setting], []).await
+            },
+        )
     }
 
     /// Changes that setting, and waits until the link has copied it.
@@ -111,28 +116,28 @@ impl Pair<'_, '_> {
     }
 
     /// Returns the records of the copy that the election may have lost. Leaves faults behind.
-    fn elect_uncleanly(&mut self, interruption: Interruption) -> Result<Doomed, Failure> {
+    fn elect_uncleanly(&mut self, rewind_faults: RewindFaults) -> Result<RecordsAtRisk, Failure> {
         let tp = Tp::new(LOGS, 0);
         let source = self.open;
         let copy = self.open.other();
-        let Some((leader, _)) = self.leader(source, &tp) else { return Ok(Doomed::new()) };
+        let Some((leader, _)) = self.leader(source, &tp) else { return Ok(RecordsAtRisk::new()) };
         let follower = self.image(source).partitions[&tp].replicas.iter().copied().find(|id| *id != leader);
         let Some((follower, kept)) =
             follower.and_then(|id| Some((id, self.harness.replica(id, &tp)?.clone())))
         else {
-            return Ok(Doomed::new());
+            return Ok(RecordsAtRisk::new());
         };
         let end = |pair: &Self, side| pair.leader(side, &tp).map_or(0, |(_, replica)| replica.high_watermark);
         self.harness.crash(follower);
         let ahead = kept.log_end + self.rng.random_range(3..30);
         if !self.comes_true(|pair| end(pair, copy) >= ahead)? {
-            return Ok(Doomed::new());
+            return Ok(RecordsAtRisk::new());
         }
-        let cut = interruption.is_cut_off.then(|| self.separate());
+        let cut = rewind_faults.is_cut_off.then(|| self.separate());
         self.harness.lose_power(leader, UnsyncedData::Random);
         let from_offset = kept.high_watermark;
         let loss = Loss { side: source, tp: tp.clone(), from_offset, sent_until_us: self.now_us() };
-        let doomed = self.accept(loss, end(self, copy));
+        let at_risk = self.accept(loss, end(self, copy));
         self.harness.start(follower);
         self.comes_true(|pair| pair.leader(source, &tp).is_some_and(|(id, _)| id == follower))?;
         if let Some(cut) = cut {
@@ -140,7 +145,7 @@ impl Pair<'_, '_> {
             self.comes_true(|pair| end(pair, source) > copied(pair))?;
             self.harness.repair(cut);
         }
-        if let Some((id, _)) = self.leader(copy, &tp).filter(|_| interruption.loses_power) {
+        if let Some((id, _)) = self.leader(copy, &tp).filter(|_| rewind_faults.loses_power) {
             let before = self.image(copy).partitions[&tp].unclean_epoch;
             self.harness.slow_disk(id, Duration::from_millis(50));
             if self.comes_true(|pair| pair.image(copy).partitions[&tp].unclean_epoch > before)? {
@@ -148,7 +153,7 @@ impl Pair<'_, '_> {
                 self.pass(0..3_000)?;
             }
         }
-        Ok(doomed)
+        Ok(at_risk)
     }
 
     /// Steps until `holds`; returns `false` if that takes too long.
@@ -162,21 +167,21 @@ impl Pair<'_, '_> {
 
     /// Enters a loss into the ledger, and returns its acknowledged records below `end`. Compaction may have removed those
     /// with a key.
-    fn accept(&mut self, loss: Loss, end: i64) -> Doomed {
+    fn accept(&mut self, loss: Loss, end: i64) -> RecordsAtRisk {
         let mut ledger = self.ledger.borrow_mut();
         let held =
             ledger.added_by(&loss).filter(|(_, write)| write.key.is_none()).filter_map(|(attempt, write)| {
                 let offset = write.acknowledged()?.1.filter(|offset| *offset < end)?;
                 Some(((write.tp.clone(), offset), *attempt))
             });
-        let doomed = held.collect();
+        let at_risk = held.collect();
         ledger.losses.push(loss);
         self.has_diverged = true;
-        doomed
+        at_risk
     }
 
     /// Checks that the copy lists each of these records that the open cluster lacks. Returns whether there is one.
-    fn check_cut(&mut self, doomed: &Doomed, logs: &Logs) -> Result<bool, Failure> {
+    fn check_cut(&mut self, at_risk: &RecordsAtRisk, logs: &Logs) -> Result<bool, Failure> {
         let copy = self.open.other();
         let is_cut = |((tp, offset), attempt): &(&(Tp, i64), &Attempt)| {
             let is_kept =
@@ -184,7 +189,7 @@ impl Pair<'_, '_> {
             !is_kept
                 && self.ledger.borrow().cluster(copy).log_starts.get(tp).is_none_or(|start| offset >= start)
         };
-        let cut: BTreeSet<Attempt> = doomed.iter().filter(is_cut).map(|(_, attempt)| *attempt).collect();
+        let cut: BTreeSet<Attempt> = at_risk.iter().filter(is_cut).map(|(_, attempt)| *attempt).collect();
         self.note(format_args!("{copy} had to cut {} acknowledged records", cut.len()));
         i38::check_listed(copy, &cut, &self.lost(copy)?).map_err(Failure::Safety)?;
         Ok(!cut.is_empty())
@@ -193,41 +198,43 @@ impl Pair<'_, '_> {
     /// The open one of two mirrors loses power under load. The other is promoted, and later the first one rejoins. Returns
     /// whether acknowledged records were lost.
     pub fn lose_cluster(&mut self) -> Result<bool, Failure> {
-        self.rest()?;
+        self.recover_and_compare()?;
         let gone = self.open;
         self.disturb();
         self.pass(0..3_000)?;
-        let doomed = self.calmly(Self::promote)?;
-        self.rejoin(gone, &doomed)
+        let at_risk = self.without_faults(Self::promote)?;
+        self.rejoin(gone, &at_risk)
     }
 
     /// Starts a lost cluster, and makes it the mirror. Returns whether it had to cut acknowledged records.
-    pub(super) fn rejoin(&mut self, gone: Side, doomed: &Doomed) -> Result<bool, Failure> {
+    pub(super) fn rejoin(&mut self, gone: Side, at_risk: &RecordsAtRisk) -> Result<bool, Failure> {
         gone.nodes().for_each(|id| self.harness.start(id));
         self.pass(0..3_000)?;
-        self.insist(gone, "rejoin", async |here, there| {
-            here.admin().links().rejoin(&there.admin().links(), LINK, &[]).await
+        self.retry_until_success(gone, "rejoin", async |local, remote| {
+            local.admin().links().rejoin(&remote.admin().links(), LINK, &[]).await
         })?;
         self.pass(0..500)?;
         self.kill_a_leader()?;
         self.pass(0..2_000)?;
-        self.calmly(|pair| {
-            let logs = pair.rest()?;
+        self.without_faults(|pair| {
+            let logs = pair.recover_and_compare()?;
             pair.ledger.borrow_mut().is_split = false;
             pair.start_writers(gone);
-            pair.check_cut(doomed, &logs)
+            pair.check_cut(at_risk, &logs)
         })
     }
 
     /// Switches off the open cluster with its clients, checks what both have said about the loss, and opens the other.
-    pub(super) fn promote(&mut self) -> Result<Doomed, Failure> {
+    pub(super) fn promote(&mut self) -> Result<RecordsAtRisk, Failure> {
         let gone = self.open;
         let heir = self.open.other();
         let cut = self.rng.random_bool(0.7).then(|| self.separate());
         self.pass(500..4_000)?;
         let of_gone = (gone, self.now_us(), self.status(gone)?);
         let group_moves = self.group_side() == gone;
-        [Job::Writer, Job::Member, Job::Worker].into_iter().for_each(|job| self.kill_clients(gone, job));
+        [ClientKind::Writer, ClientKind::Member, ClientKind::Worker]
+            .into_iter()
+            .for_each(|client_kind| self.kill_clients(gone, client_kind));
         self.switch_off(gone);
         cut.into_iter().for_each(|cut| self.harness.repair(cut));
         self.pass(1_000..4_000)?;
@@ -237,16 +244,18 @@ impl Pair<'_, '_> {
         })?;
         let ends = self.bounds(heir);
         let statuses = [of_gone, self.dated_status(heir)?];
-        let mut doomed = Doomed::new();
+        let mut at_risk = RecordsAtRisk::new();
         for (tp, bounds) in ends {
             let loss = Loss { side: gone, tp, from_offset: bounds.end, sent_until_us: self.now_us() };
             for (side, asked_us, status) in &statuses {
                 self.check_status(&loss, *side, *asked_us, status)?;
             }
-            doomed.extend(self.accept(loss, i64::MAX));
+            at_risk.extend(self.accept(loss, i64::MAX));
         }
         self.ledger.borrow_mut().is_split = true;
-        self.insist(heir, "promote", async |here, _| here.admin().links().promote(LINK, &[]).await)?;
+        self.retry_until_success(heir, "promote", async |local, _| {
+            local.admin().links().promote(LINK, &[]).await
+        })?;
         self.open = heir;
         self.audit_promotion()?;
         self.inherit_queue();
@@ -254,7 +263,7 @@ impl Pair<'_, '_> {
             self.start_members(heir);
         }
         self.pass(0..4_000)?;
-        Ok(doomed)
+        Ok(at_risk)
     }
 
     /// Returns the status of a copy, with the time of the question. A new leader needs a moment until it knows how far
@@ -287,7 +296,7 @@ impl Pair<'_, '_> {
         if reported.is_none() && side != loss.side {
             return Err(self.stalled(i38::NAME, format!("the status of {side} leaves out {}", loss.tp)));
         }
-        // The leader may have just restarted, or not have answered.
+        // The leader may have just restarted, or not have responded.
         let Some(LinkPartition { leader: Some(_), safe_offset, behind, .. }) = reported else {
             return Ok(());
         };

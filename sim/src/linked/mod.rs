@@ -1,30 +1,31 @@
 //! Runs with two linked clusters of three nodes each, in one world.
 //!
 //! ```text
-//!   form both ─▶ topics and clients ─▶ link ─▶ act ─▶ rest ─▶ act ─▶ rest … ─▶ clients end ─▶ rest ─▶ verdict
+//!   form both ─▶ topics and clients ─▶ link ─▶ action ─▶ compare ─▶ action … ─▶ clients end ─▶ compare ─▶ verdict
 //! ```
 //!
-//! An *act* is something that an operator does, or a disaster, while faults go on: a cutover, a switch, the move of a
-//! group. In a *rest* all faults end, the copy must catch up, and both logs are read and compared.
+//! The *open* cluster accepts writes, and the other one is the *copy*. An *action* is an operator's command or a
+//! disaster during the faults, such as a cutover, a switch or the move of a group. In each *fault-free phase*
+//! (`compare` above), all faults end, the copy must catch up, and both logs are read and compared.
 //!
 //! Not covered: the group uses only the SDK. There are no strays, `--fence`, `--since`, skips or switches of single
 //! topics. Nothing checks that a link respects a pause or its rate limit. The rewind before a promotion is that of a
 //! plain topic.
 
-mod acts;
+mod actions;
 mod application;
 mod clients;
 mod deleted_keys;
-mod extras;
+mod extra_actions;
+mod fault_free;
 mod losses;
 mod operator;
 mod queues;
-mod rest;
 mod transactional;
 
-pub use losses::Interruption;
+pub use losses::RewindFaults;
 
-use crate::conditions::common::{Ending, draw_ms, take_down};
+use crate::conditions::common::{StopKind, draw_ms, take_down};
 use crate::conditions::shell::Shell;
 use crate::faults::FaultKind;
 use crate::faults::links::FaultId;
@@ -55,12 +56,12 @@ use strandline_storage::disk::sim::UnsyncedData;
 const EVENTS: &str = "events";
 /// A topic with transactions that the group reads.
 const ORDERS: &str = "orders";
-/// A topic with two replicas, of which one suffices. Acts delete and lose its records.
+/// A topic with two replicas, of which one suffices. Actions delete and lose its records.
 const LOGS: &str = "logs";
 
 /// The kind of link between the two clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum LinkKind {
     /// The old cluster stands for Kafka: it has no link, and the new one uses only its Kafka listeners.
     Migration,
     /// Both clusters have a link.
@@ -71,9 +72,9 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub struct LinkedPlan {
     /// `None`: the seed decides.
-    pub kind: Option<Kind>,
-    /// Starts the link and plays the acts.
-    pub script: fn(&mut Pair<'_, '_>) -> Result<(), Failure>,
+    pub kind: Option<LinkKind>,
+    /// Starts the link and runs the actions.
+    pub script: fn(&mut ClusterPair<'_, '_>) -> Result<(), Failure>,
 }
 
 impl LinkedPlan {
@@ -88,7 +89,7 @@ impl LinkedPlan {
         plan.topics.extend(has_compaction.then(|| compacted(TopicSettings::durable(1, 3))));
         (plan.kafka, plan.http, plan.access, plan.registry) = (None, None, None, None);
         (plan.nodes, plan.transactions, plan.linked) = (6, None, Some(self));
-        // A third replica of the fragile topic would keep the records that an act is to lose.
+        // A third replica of the fragile topic would keep the records that an action must lose.
         plan.overrides.node = |config| config.replica_replace_after = Duration::from_secs(900);
     }
 }
@@ -103,9 +104,9 @@ fn topic(name: &str, partitions: i32, replication: usize) -> TopicPlan {
 }
 
 /// Two clusters with their operator and clients.
-pub struct Pair<'a, 'w> {
+pub struct ClusterPair<'a, 'w> {
     pub harness: &'a mut Harness<'w>,
-    pub kind: Kind,
+    pub kind: LinkKind,
     ledger: Rc<RefCell<LinkLedger>>,
     shell: Shell,
     clients: Clients,
@@ -114,21 +115,21 @@ pub struct Pair<'a, 'w> {
     open: Side,
     /// The planned faults are suspended.
     is_calm: bool,
-    /// Records were lost since the last rest, so the copy may still differ.
+    /// Records were lost since the last fault-free phase, so the copy may still differ.
     has_diverged: bool,
-    /// The run has the [`extras`], its link follows deletions, and transactions take the way back.
-    has_extras: bool,
+    /// The run has the [`extra_actions`], its link follows deletions, and the migration back includes transactions.
+    has_extra_actions: bool,
     /// The [`application`], if it replaces the usual clients.
     billing: Option<Rc<Billing>>,
     queue: Option<queues::LinkedQueue>,
     /// Both mirrors are known to have the schemas that were registered before this time.
     schemas_copied_until_us: u64,
-    /// End of an exploration's acts.
+    /// End of an exploration's actions.
     until_us: u64,
     recovers_within: Duration,
 }
 
-impl std::fmt::Debug for Pair<'_, '_> {
+impl std::fmt::Debug for ClusterPair<'_, '_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Pair({:?}, {} is open)", self.kind, self.open)
     }
@@ -152,15 +153,15 @@ pub(crate) fn run(
         harness.world.add_node(config);
     }
     let mut rng = harness.world.seed().fork("linked").rng();
-    let drawn = if rng.random_bool(0.5) { Kind::Migration } else { Kind::Mirror };
+    let drawn = if rng.random_bool(0.5) { LinkKind::Migration } else { LinkKind::Mirror };
     let kind = plan.kind.unwrap_or(drawn);
     let billing = harness.plan.has_applications.then(|| {
         // Kafka's registry is a separate service, which no link reads.
-        let billing = Billing { uses_schemas: kind == Kind::Mirror, ..Billing::default() };
+        let billing = Billing { uses_schemas: kind == LinkKind::Mirror, ..Billing::default() };
         harness.world.add_invariant(Box::new(billing.oracle.clone()));
         Rc::new(billing)
     });
-    let mut pair = Pair {
+    let mut pair = ClusterPair {
         kind,
         billing,
         queue: None,
@@ -173,16 +174,16 @@ pub(crate) fn run(
         open: Side::Old,
         is_calm: false,
         has_diverged: false,
-        has_extras: false,
+        has_extra_actions: false,
         until_us: 0,
         recovers_within: options.recovers_within,
     };
-    pair.calmly(Pair::begin)?;
+    pair.without_faults(ClusterPair::begin)?;
     let mut jumps = 0;
     faults.retain(|fault| match fault.kind {
         // These need the admin client of a single cluster, or an oracle that follows damage.
         FaultKind::Membership | FaultKind::Operation => false,
-        // Two jumps may add up to more than an hour, and a broker then refuses the timestamps of the way back.
+        // Two jumps may add up to more than an hour, and a broker then refuses the timestamps in the migration back.
         FaultKind::ClockJump => {
             jumps += 1;
             jumps == 1
@@ -192,15 +193,18 @@ pub(crate) fn run(
     let now_us = pair.harness.world.now_us();
     pair.harness.schedule = Schedule::new(now_us, faults);
     pair.until_us = now_us + options.faulty_for.as_micros() as u64;
-    let played = (plan.script)(&mut pair).and_then(|()| pair.calmly(Pair::end));
+    let played = (plan.script)(&mut pair).and_then(|()| pair.without_faults(ClusterPair::end));
     played.inspect_err(|_| pair.describe())
 }
 
 /// Time and faults.
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Ends all faults, and postpones the planned ones until `script` has returned. Within another such call it only
     /// runs `script`.
-    pub fn calmly<T>(&mut self, script: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+    pub fn without_faults<T>(
+        &mut self,
+        script: impl FnOnce(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         if self.is_calm {
             return script(self);
         }
@@ -253,7 +257,7 @@ impl Pair<'_, '_> {
         let leaders =
             self.partitions().iter().filter_map(|tp| Some(self.leader(side, tp)?.0)).collect::<Vec<_>>();
         if let Some(id) = leaders.into_iter().choose(&mut self.rng).filter(|_| self.rng.random_bool(0.7)) {
-            take_down(self.harness, &[id], Ending::draw(&mut self.rng))?;
+            take_down(self.harness, &[id], StopKind::draw(&mut self.rng))?;
             self.harness.start_in(id, draw_ms(&mut self.rng, 100..3_000));
         }
         Ok(())
@@ -280,7 +284,7 @@ impl Pair<'_, '_> {
 }
 
 /// Queries.
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     fn now_us(&self) -> u64 {
         self.harness.world.now_us()
     }
@@ -313,9 +317,9 @@ impl Pair<'_, '_> {
         (replica.role == Role::Leader { epoch: agreed.leader_epoch }).then_some((agreed.leader?, replica))
     }
 
-    /// Whether the copy fetches its records. Otherwise they are written to it, on the way back.
+    /// Whether the copy fetches its records. Otherwise they are written to it, as in the migration back.
     fn is_pulled(&self) -> bool {
-        self.kind == Kind::Mirror || self.open == Side::Old
+        self.kind == LinkKind::Mirror || self.open == Side::Old
     }
 
     /// The cluster whose nodes do the copying.
@@ -330,7 +334,7 @@ impl Pair<'_, '_> {
 
     /// Whether this cluster has a link.
     fn is_linked(&self, side: Side) -> bool {
-        self.kind == Kind::Mirror || side == Side::New
+        self.kind == LinkKind::Mirror || side == Side::New
     }
 
     /// Writes the links of both clusters into the trace, for the report of a failure.

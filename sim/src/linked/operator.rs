@@ -1,6 +1,6 @@
 //! The operator's commands, which are the SDK calls behind `strandline migrate` and `strandline mirror`.
 
-use super::{Kind, Pair};
+use super::{ClusterPair, LinkKind};
 use crate::conditions::shell::{Connect, Terms};
 use crate::history::Attempt;
 use crate::invariants::i19_liveness;
@@ -19,7 +19,7 @@ pub(super) const LINK: &str = "other";
 /// Attempts of a command while faults go on.
 const FAULTY_TRIES: usize = 2;
 
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Runs a command once. It gets a client of this cluster, and one of the other.
     pub(super) fn attempt<T: 'static>(
         &mut self,
@@ -28,9 +28,9 @@ impl Pair<'_, '_> {
         command: impl AsyncFnOnce(Client, Client) -> Result<T, Error> + 'static,
     ) -> Result<Result<T, String>, Failure> {
         let terms = if self.is_calm { Terms::CALM } else { Terms::draw(&mut self.rng) };
-        let [here, there] = [side, side.other()].map(|side| Self::addresses(side, GRPC_PORT).join(","));
+        let [local, remote] = [side, side.other()].map(|side| Self::addresses(side, GRPC_PORT).join(","));
         self.note(format_args!("{what} in {side}"));
-        let command = async move |connect: Connect| command(connect(&here), connect(&there)).await;
+        let command = async move |connect: Connect| command(connect(&local), connect(&remote)).await;
         let result = match self.shell.run_anywhere(self.harness, terms, |_| {}, command)? {
             Some(result) => result.map_err(|error| error.to_string()),
             None => Err("interrupted".to_owned()),
@@ -40,7 +40,7 @@ impl Pair<'_, '_> {
     }
 
     /// Repeats a command until it succeeds: first with faults and interruptions, then without.
-    pub(super) fn insist<T: 'static>(
+    pub(super) fn retry_until_success<T: 'static>(
         &mut self,
         side: Side,
         what: &str,
@@ -49,7 +49,7 @@ impl Pair<'_, '_> {
         let command = Rc::new(command);
         let attempt = |pair: &mut Self| {
             let command = command.clone();
-            pair.attempt(side, what, async move |here, there| command(here, there).await)
+            pair.attempt(side, what, async move |local, remote| command(local, remote).await)
         };
         for _ in 0..if self.is_calm { 0 } else { FAULTY_TRIES } {
             if let Ok(result) = attempt(self)? {
@@ -57,7 +57,7 @@ impl Pair<'_, '_> {
             }
             self.pass(0..1_000)?;
         }
-        self.calmly(|pair| {
+        self.without_faults(|pair| {
             let until_us = pair.now_us() + pair.recovers_within.as_micros() as u64;
             loop {
                 match attempt(pair)? {
@@ -74,11 +74,11 @@ impl Pair<'_, '_> {
 
     /// Creates a topic in the open cluster.
     pub(super) fn create_topic(&mut self, topic: TopicPlan) -> Result<(), Failure> {
-        self.insist(self.open, &format!("topic create {}", topic.name), async move |here, _| {
+        self.retry_until_success(self.open, &format!("topic create {}", topic.name), async move |local, _| {
             let new = NewTopic::new(&*topic.name).partitions(topic.settings.partitions);
             let new = new.replication_factor(topic.settings.replication as i32);
             let new = topic.configs.iter().fold(new, |new, (key, value)| new.config(key, value));
-            match here.admin().create_topic(new).await {
+            match local.admin().create_topic(new).await {
                 Err(error) if error.code() != Some(ErrorCode::TopicExists) => Err(error),
                 _ => Ok(()),
             }
@@ -90,26 +90,28 @@ impl Pair<'_, '_> {
         self.start_writers(Side::New);
         let settings = |side| {
             let mut settings = LinkSettings::new(LINK, Self::addresses(side, KAFKA_PORT));
-            settings.follow_deletes = self.has_extras;
+            settings.follow_deletes = self.has_extra_actions;
             settings
         };
         let kind = self.kind;
         let to_old = settings(Side::Old);
         let to_new = settings(Side::New);
-        self.insist(Side::New, "start", async move |new, old| match kind {
-            Kind::Migration => new.admin().links().start(&to_old).await,
-            Kind::Mirror => new.admin().links().start_mirror(&old.admin().links(), &to_old, &to_new).await,
+        self.retry_until_success(Side::New, "start", async move |new, old| match kind {
+            LinkKind::Migration => new.admin().links().start(&to_old).await,
+            LinkKind::Mirror => {
+                new.admin().links().start_mirror(&old.admin().links(), &to_old, &to_new).await
+            }
         })
     }
 
     pub(super) fn status(&mut self, side: Side) -> Result<LinkStatus, Failure> {
-        self.insist(side, "status", async |here, _| here.admin().links().status(LINK).await)
+        self.retry_until_success(side, "status", async |local, _| local.admin().links().status(LINK).await)
     }
 
     /// The records that a cluster lists as lost.
     pub(super) fn lost(&mut self, side: Side) -> Result<BTreeSet<Attempt>, Failure> {
-        self.insist(side, "lost", async |here, _| {
-            let links = here.admin().links();
+        self.retry_until_success(side, "lost", async |local, _| {
+            let links = local.admin().links();
             let mut attempts = BTreeSet::new();
             let mut lost = links.lost(LINK).await?;
             // A node that has just restarted may not be reached at once.

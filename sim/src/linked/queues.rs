@@ -3,8 +3,8 @@
 //! The workers leave a cluster before it closes, and continue in the other one. They may also move to the copy first,
 //! and then work through its opening.
 
-use super::clients::Job;
-use super::{Kind, Pair};
+use super::clients::ClientKind;
+use super::{ClusterPair, LinkKind};
 use crate::conditions::queues::{DRAIN, SHORT_SESSION_MS, WAIT};
 use crate::conditions::shell::SETTLING;
 use crate::history::queues::Protocol;
@@ -15,11 +15,11 @@ use crate::invariants::linked_queue_oracle::LinkedQueueOracle;
 use crate::observe::ProgressView;
 use crate::workload::Signal;
 use crate::workload::queues::worker::Workers;
-use crate::workload::queues::{Keeping, QueuePlan, TOPIC, configs_of, partitions, producer};
+use crate::workload::queues::{QueuePlan, TOPIC, TopicKind, configs_of, partitions, producer};
 use crate::world::{Failure, GRPC_PORT, KAFKA_PORT};
 use std::time::Duration;
 
-/// Time after the end of the workers in which their last requests and locks end, and letters may be written.
+/// Time after the end of the workers in which their last requests and locks end, and dead letters may be written.
 const LAST_LETTERS: Duration = Duration::from_secs(7);
 
 /// The queue of a run.
@@ -36,14 +36,15 @@ pub(super) fn is_of_queue(topic: &str) -> bool {
     topic == TOPIC || topic.starts_with("dlq.")
 }
 
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Creates the queue in the old cluster, and starts its workers.
     pub(super) fn create_queue(&mut self) -> Result<(), Failure> {
-        // The oracle of links knows only the deletions and losses of its own acts.
-        let mut plan = QueuePlan { keeping: Keeping::Durable, ..QueuePlan::draw(self.harness.world.seed()) };
+        // The oracle of links knows only the deletions and losses of its own actions.
+        let mut plan =
+            QueuePlan { keeping: TopicKind::Durable, ..QueuePlan::draw(self.harness.world.seed()) };
         // A link copies no aborted records.
         plan.groups.iter_mut().for_each(|group| group.read_committed = true);
-        if self.kind == Kind::Migration {
+        if self.kind == LinkKind::Migration {
             // Kafka has none of these.
             plan.has_delays = false;
             plan.groups.iter_mut().for_each(|group| (group.is_ordered, group.backoff_ms) = (false, 0));
@@ -54,10 +55,10 @@ impl Pair<'_, '_> {
             self.harness.plan.topics.push(topic);
         }
         for &group in &plan.groups {
-            self.insist(Side::Old, "queue create", async move |here, _| {
+            self.retry_until_success(Side::Old, "queue create", async move |local, _| {
                 let mut configs = configs_of(&group);
                 configs.insert("share.session.timeout.ms".to_owned(), SHORT_SESSION_MS.to_owned());
-                here.admin().create_queue(group.name, configs).await
+                local.admin().create_queue(group.name, configs).await
             })?;
         }
         let world = &mut self.harness.world;
@@ -71,23 +72,23 @@ impl Pair<'_, '_> {
 
     pub(super) fn start_job_producers(&mut self, side: Side) {
         let Some(LinkedQueue { plan, .. }) = self.queue.clone() else { return };
-        // On the way back, each offset without a record takes a transaction in the old cluster.
-        let has_transactions = plan.has_transactions && (self.kind == Kind::Mirror || side == Side::Old);
+        // In the migration back, each offset without a record takes a transaction in the old cluster.
+        let has_transactions = plan.has_transactions && (self.kind == LinkKind::Mirror || side == Side::Old);
         for is_transactional in [false].into_iter().chain(has_transactions.then_some(true)) {
             let bootstrap = Self::addresses(side, GRPC_PORT).join(",");
             let stop = Signal::default();
             let code = producer::program(plan.clone(), bootstrap, is_transactional, stop.clone());
-            self.add_client(side, Job::Writer, "job-producer", stop, code);
+            self.add_client(side, ClientKind::Writer, "job-producer", stop, code);
         }
     }
 
     /// Starts the workers in this cluster unless they run there, and kills those of the other.
     pub(super) fn move_workers(&mut self, to: Side) {
-        let queue = self.queue.clone().filter(|_| !self.has_clients(to, Job::Worker));
+        let queue = self.queue.clone().filter(|_| !self.has_clients(to, ClientKind::Worker));
         let Some(LinkedQueue { plan, oracle, calm }) = queue else { return };
-        self.kill_clients(to.other(), Job::Worker);
+        self.kill_clients(to.other(), ClientKind::Worker);
         self.note(format_args!("the workers start in {to}"));
-        if self.kind == Kind::Migration {
+        if self.kind == LinkKind::Migration {
             // Only start offsets move.
             oracle.allow_repeats();
         }
@@ -95,13 +96,13 @@ impl Pair<'_, '_> {
         let [grpc, kafka] = [GRPC_PORT, KAFKA_PORT].map(|port| Self::addresses(to, port).join(","));
         let workers = Workers { plan, grpc, kafka, wait: WAIT, calm };
         for protocol in [Protocol::SdkJobs, Protocol::SdkReceipts, Protocol::Kafka] {
-            self.add_client(to, Job::Worker, "worker", Signal::default(), workers.program(protocol));
+            self.add_client(to, ClientKind::Worker, "worker", Signal::default(), workers.program(protocol));
         }
     }
 
-    /// Kills the workers of the old cluster before a cutover, and waits: a later letter would be a stray.
+    /// Kills the workers of the old cluster before a cutover, and waits: a later dead letter would be a stray record.
     pub(super) fn silence_workers(&mut self) -> Result<(), Failure> {
-        self.kill_clients(Side::Old, Job::Worker);
+        self.kill_clients(Side::Old, ClientKind::Worker);
         if self.queue.is_some() { self.harness.run_for(LAST_LETTERS) } else { Ok(()) }
     }
 
@@ -137,7 +138,7 @@ impl Pair<'_, '_> {
         self.within(within, i48_timely_jobs::NAME, "the groups did not finish their jobs", |pair| {
             pair.is_still(pair.open).and_then(|()| pair.is_drained(&plan, pair.open))
         })?;
-        self.kill_clients(self.open, Job::Worker);
+        self.kill_clients(self.open, ClientKind::Worker);
         oracle.check_logs(&self.read_logs(self.open)?).map_err(Failure::Safety)?;
         self.within(WITHIN, i40::NAME, "the progress of the queue was not copied", |pair| {
             pair.is_drained(&plan, pair.open.other())

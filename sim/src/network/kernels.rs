@@ -198,8 +198,8 @@ impl Kernels {
     }
 
     /// Ties a socket, or a future that creates one, to the kernel of `host`.
-    pub fn own<T>(&self, host: usize, value: T) -> Owned<T> {
-        Owned { value: Some(value), network: self.network, kernel: self.ids[host % KERNELS] }
+    pub fn own<T>(&self, host: usize, value: T) -> KernelHandle<T> {
+        KernelHandle { value: Some(value), network: self.network, kernel: self.ids[host % KERNELS] }
     }
 
     /// Number of sockets in the kernel of `host`.
@@ -232,14 +232,14 @@ fn with_guard(network: u64, call: impl FnOnce(&EnterGuard)) {
 }
 
 /// A value of `turmoil-net` that acts on the kernel of its own host, whichever task uses or drops it.
-pub struct Owned<T> {
+pub struct KernelHandle<T> {
     /// `None` only in the destructor.
     value: Option<T>,
     network: u64,
     kernel: HostId,
 }
 
-impl<T> Owned<T> {
+impl<T> KernelHandle<T> {
     /// Makes its kernel the current one, and returns the value for a call.
     pub fn enter(&mut self) -> &mut T {
         with_guard(self.network, |guard| guard.set_current(self.kernel));
@@ -247,7 +247,7 @@ impl<T> Owned<T> {
     }
 }
 
-impl<T> Drop for Owned<T> {
+impl<T> Drop for KernelHandle<T> {
     fn drop(&mut self) {
         if self.network == NEWEST.get() {
             self.enter();

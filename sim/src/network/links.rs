@@ -27,7 +27,7 @@ pub struct Links {
     /// Links by sender, then by receiver.
     links: Vec<Vec<Link>>,
     /// Segments by time of arrival, each list in the order of sending.
-    in_flight: BTreeMap<u64, Vec<InFlight>>,
+    in_flight: BTreeMap<u64, Vec<InFlightSegment>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum LinkState {
     /// All segments are lost.
     Cut,
     /// Segments are lost on connections that the sender has opened, as behind a firewall of the receiver.
-    /// Answers on the receiver's own connections arrive.
+    /// Responses on the receiver's own connections arrive.
     Filtered,
     /// Arriving segments wait until the link is open.
     Held,
@@ -47,24 +47,24 @@ struct Link {
     state: LinkState,
     /// Raised to lose everything in flight: segments sent in an earlier period do not arrive.
     period: u32,
-    held: Vec<InFlight>,
-    quality: Quality,
+    held: Vec<InFlightSegment>,
+    quality: LinkQuality,
 }
 
 /// Latency and loss of a link.
 #[derive(Clone, Copy)]
-pub struct Quality {
+pub struct LinkQuality {
     shortest_ms: u64,
     spread_ms: u64,
     /// Share of lost segments. Each loss takes everything in flight between the two hosts with it.
     loss: f64,
 }
 
-impl Quality {
-    pub fn new(shortest: Duration, longest: Duration, loss: f64) -> Quality {
+impl LinkQuality {
+    pub fn new(shortest: Duration, longest: Duration, loss: f64) -> LinkQuality {
         let shortest_ms = shortest.as_millis() as u64;
         let longest_ms = longest.as_millis() as u64;
-        Quality { shortest_ms, spread_ms: longest_ms.saturating_sub(shortest_ms), loss }
+        LinkQuality { shortest_ms, spread_ms: longest_ms.saturating_sub(shortest_ms), loss }
     }
 
     fn draw_latency_us(self, rng: &mut StdRng) -> u64 {
@@ -75,7 +75,7 @@ impl Quality {
     }
 }
 
-struct InFlight {
+struct InFlightSegment {
     segment: Segment,
     period: u32,
 }
@@ -110,15 +110,15 @@ impl Links {
     }
 
     /// Links a new host with all others, and with itself at the shortest latency.
-    pub fn add_host(&mut self, usual: Quality) {
+    pub fn add_host(&mut self, usual: LinkQuality) {
         let link = |quality| Link { state: LinkState::Open, period: 0, held: Vec::new(), quality };
-        let own = self.links.iter().map(|_| link(usual)).chain([link(Quality { spread_ms: 0, ..usual })]);
+        let own = self.links.iter().map(|_| link(usual)).chain([link(LinkQuality { spread_ms: 0, ..usual })]);
         let own = own.collect();
         self.links.iter_mut().for_each(|links| links.push(link(usual)));
         self.links.push(own);
     }
 
-    pub fn set_quality(&mut self, from: usize, to: usize, quality: Quality) {
+    pub fn set_quality(&mut self, from: usize, to: usize, quality: LinkQuality) {
         self.links[from][to].quality = quality;
     }
 
@@ -234,11 +234,11 @@ impl Links {
             arrival_us = arrival_us.max(end.flow.last_arrival_us);
             end.flow.last_arrival_us = arrival_us;
         }
-        self.in_flight.entry(arrival_us).or_default().push(InFlight { segment, period });
+        self.in_flight.entry(arrival_us).or_default().push(InFlightSegment { segment, period });
     }
 
     /// Returns a response to send.
-    fn arrive(&mut self, due: InFlight) -> Option<Segment> {
+    fn arrive(&mut self, due: InFlightSegment) -> Option<Segment> {
         let route = due.segment.route;
         let link = &mut self.links[route.from.host][route.to.host];
         if link.period != due.period {

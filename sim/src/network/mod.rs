@@ -20,12 +20,12 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 
-pub use stream::{Reading, Stream, Writing};
+pub use stream::{ReadHalf, Stream, WriteHalf};
 
 use crate::seeds::Seed;
 use futures::FutureExt;
-use kernels::{Endpoint, HOSTS_MAX, Kernels, Owned};
-use links::{LinkState, Links, Quality};
+use kernels::{Endpoint, HOSTS_MAX, KernelHandle, Kernels};
+use links::{LinkQuality, LinkState, Links};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,7 +46,7 @@ pub struct Network(Arc<Mutex<Inner>>);
 
 struct Inner {
     links: Links,
-    usual: Quality,
+    usual: LinkQuality,
     hosts: BTreeMap<String, usize>,
     /// By the host that resolves a name and the host with that name: the host that it reaches instead, if any.
     stale_names: BTreeMap<(usize, usize), Option<usize>>,
@@ -63,7 +63,7 @@ impl Network {
     /// `step`: time between two calls of [`Network::advance`].
     pub fn with_step(seed: Seed, (shortest, longest): (Duration, Duration), step: Duration) -> Network {
         let links = Links::new(Tcp::new(Kernels::new(step)), seed.rng());
-        let usual = Quality::new(shortest, longest, 0.0);
+        let usual = LinkQuality::new(shortest, longest, 0.0);
         Network(Arc::new(Mutex::new(Inner {
             links,
             usual,
@@ -126,7 +126,7 @@ impl Network {
 
     /// Sets the latency between two hosts, in whole milliseconds, and the share of segments that are lost.
     pub fn set_link(&self, one: &str, other: &str, shortest: Duration, longest: Duration, loss: f64) {
-        let quality = Quality::new(shortest, longest, loss);
+        let quality = LinkQuality::new(shortest, longest, loss);
         self.change_both(one, other, |links, from, to| links.set_quality(from, to, quality));
     }
 
@@ -238,7 +238,7 @@ impl Interface {
     }
 
     /// Makes the kernel forget all connections without a FIN, as a power loss does; call it before the process
-    /// is dropped. A peer learns of it from the reset that answers its next segment.
+    /// is dropped. A peer learns of it from the reset in response to its next segment.
     pub fn forget_connections(&self) {
         let mut inner = self.network.0.lock();
         let tcp = &mut inner.links.flushed().tcp;
@@ -267,14 +267,14 @@ impl Interface {
         Some(Endpoint { host, port })
     }
 
-    fn own<T>(&self, value: T) -> Owned<T> {
+    fn own<T>(&self, value: T) -> KernelHandle<T> {
         self.network.0.lock().links.tcp.kernels.own(self.host, value)
     }
 }
 
 /// A port on which a host accepts connections. Dropping it closes the port.
 pub struct Listener {
-    tcp: Mutex<Owned<TcpListener>>,
+    tcp: Mutex<KernelHandle<TcpListener>>,
     address: SocketAddr,
     interface: Interface,
 }

@@ -1,7 +1,7 @@
 //! The ends of a connection, as processes use them.
 
 use super::Interface;
-use super::kernels::{Owned, Route};
+use super::kernels::{KernelHandle, Route};
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use std::fmt;
@@ -17,8 +17,8 @@ use turmoil_net::shim::tokio::net::TcpStream;
 #[derive(Debug)]
 pub struct Stream {
     // Dropped in this order, so that dropping the whole stream closes it without a shutdown first.
-    pub reading: Reading,
-    pub writing: Writing,
+    pub read_half: ReadHalf,
+    pub write_half: WriteHalf,
 }
 
 impl Stream {
@@ -32,17 +32,17 @@ impl Stream {
         let socket = Arc::new(Mutex::new(Socket { tcp, saved: BytesMut::new(), saved_end: false }));
         links.tcp.claim(route, &socket);
         let descriptor = Arc::new(Descriptor { socket, route, interface: interface.clone() });
-        Stream { reading: Reading(descriptor.clone()), writing: Writing(descriptor) }
+        Stream { read_half: ReadHalf(descriptor.clone()), write_half: WriteHalf(descriptor) }
     }
 
     pub(super) fn peer(&self) -> SocketAddr {
-        self.reading.0.route.to.address()
+        self.read_half.0.route.to.address()
     }
 }
 
 /// A connected socket of a kernel.
 pub(super) struct Socket {
-    tcp: Owned<TcpStream>,
+    tcp: KernelHandle<TcpStream>,
     /// Data that arrived before a reset and was not read.
     saved: BytesMut,
     /// The peer's FIN arrived before the reset too.
@@ -68,7 +68,7 @@ impl Socket {
     }
 }
 
-/// A process's hold on a socket, shared by both halves of a stream.
+/// A process's handle to a socket, shared by both halves of a stream.
 struct Descriptor {
     socket: Arc<Mutex<Socket>>,
     route: Route,
@@ -98,9 +98,9 @@ impl fmt::Debug for Descriptor {
 
 /// The receiving half of a [`Stream`].
 #[derive(Debug)]
-pub struct Reading(Arc<Descriptor>);
+pub struct ReadHalf(Arc<Descriptor>);
 
-impl AsyncRead for Reading {
+impl AsyncRead for ReadHalf {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut socket = self.0.socket.lock();
         if socket.saved.is_empty() && !socket.saved_end && buf.remaining() > 0 {
@@ -115,9 +115,9 @@ impl AsyncRead for Reading {
 
 /// The sending half of a [`Stream`]. Dropping it ends the data of its direction.
 #[derive(Debug)]
-pub struct Writing(Arc<Descriptor>);
+pub struct WriteHalf(Arc<Descriptor>);
 
-impl AsyncWrite for Writing {
+impl AsyncWrite for WriteHalf {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(self.0.socket.lock().tcp.enter()).poll_write(cx, bytes)
     }
@@ -131,7 +131,7 @@ impl AsyncWrite for Writing {
     }
 }
 
-impl Drop for Writing {
+impl Drop for WriteHalf {
     fn drop(&mut self) {
         let is_still_read = Arc::strong_count(&self.0) > 1;
         if is_still_read && self.0.interface.network.0.lock().links.tcp.kernels.exist() {

@@ -7,7 +7,7 @@
 //! | A repeated segment is not acknowledged | [`Tcp::deliver`] acknowledges it |
 //! | A segment that is only partly new is dropped | its known part is cut off |
 //! | A reset deletes unread data | the socket saves the data first |
-//! | Data for a closed socket is accepted | it is answered with a reset |
+//! | Data for a closed socket is accepted | the sender gets a reset |
 //! | A half-open connection drops data, and blocks its port after a reset | its handshake is completed first |
 //! | Closed sockets block their port | [`Tcp::free_port`] |
 //! | Closed sockets wait for their peer forever | [`Tcp::expire`] |
@@ -28,11 +28,11 @@ const ORPHAN_US: u64 = 60_000_000;
 pub struct Tcp {
     pub kernels: Kernels,
     /// Both ends of every connection, each by the route on which it sends.
-    ends: BTreeMap<Route, End>,
+    ends: BTreeMap<Route, ConnectionEnd>,
 }
 
 /// One end of a connection.
-pub struct End {
+pub struct ConnectionEnd {
     /// Sequence number of the SYN, if this end has opened the connection.
     opened_with: Option<u32>,
     state: State,
@@ -45,9 +45,9 @@ pub struct End {
 }
 
 enum State {
-    /// Its kernel has not answered the SYN.
+    /// Its kernel has not responded to the SYN.
     Asked,
-    /// Its kernel has answered the SYN, and waits for this acknowledgement.
+    /// Its kernel has responded to the SYN, and waits for this acknowledgement.
     HalfOpen(u32),
     /// It waits for `connect` or `accept` to return it.
     Unclaimed,
@@ -58,9 +58,9 @@ enum State {
     Reset,
 }
 
-impl End {
-    fn new(opened_with: Option<u32>, state: State, now_us: u64) -> End {
-        End { opened_with, state, since_us: now_us, expects: None, flow: Flow::default() }
+impl ConnectionEnd {
+    fn new(opened_with: Option<u32>, state: State, now_us: u64) -> ConnectionEnd {
+        ConnectionEnd { opened_with, state, since_us: now_us, expects: None, flow: Flow::default() }
     }
 
     pub fn is_opener(&self) -> bool {
@@ -82,11 +82,11 @@ impl Tcp {
     }
 
     /// The end that sends on `route`. `None` if its connection has expired.
-    pub fn end(&mut self, route: Route) -> Option<&mut End> {
+    pub fn end(&mut self, route: Route) -> Option<&mut ConnectionEnd> {
         self.ends.get_mut(&route)
     }
 
-    pub fn ends_of(&mut self, host: usize) -> impl Iterator<Item = (Route, &mut End)> {
+    pub fn ends_of(&mut self, host: usize) -> impl Iterator<Item = (Route, &mut ConnectionEnd)> {
         self.ends
             .iter_mut()
             .filter(move |(route, _)| route.from.host == host)
@@ -108,8 +108,8 @@ impl Tcp {
         if flags.syn && !flags.ack && self.end(route).is_none_or(|end| end.opened_with != Some(seq)) {
             // The peer may remember an earlier connection between the same ports.
             self.reset(route.back());
-            self.ends.insert(route, End::new(Some(seq), State::Unclaimed, now_us));
-            self.ends.insert(route.back(), End::new(None, State::Asked, now_us));
+            self.ends.insert(route, ConnectionEnd::new(Some(seq), State::Unclaimed, now_us));
+            self.ends.insert(route.back(), ConnectionEnd::new(None, State::Asked, now_us));
         }
         let Some(end) = self.end(route) else { return false };
         match end.state {
@@ -161,7 +161,7 @@ impl Tcp {
         None
     }
 
-    /// Makes a kernel forget the end that sends on `route`, without a word to the peer.
+    /// Makes a kernel forget the end that sends on `route`, without notifying the peer.
     pub fn reset(&mut self, route: Route) {
         let Some(end) = self.ends.get_mut(&route) else { return };
         match std::mem::replace(&mut end.state, State::Reset) {
@@ -200,7 +200,7 @@ impl Tcp {
 
     /// Removes connections of which no process has held an end for a minute.
     pub fn expire(&mut self, now_us: u64) {
-        let is_old = |end: &End| !end.is_open() && end.since_us + ORPHAN_US <= now_us;
+        let is_old = |end: &ConnectionEnd| !end.is_open() && end.since_us + ORPHAN_US <= now_us;
         let old = self.ends.iter().filter(|(route, end)| is_old(end) && is_old(&self.ends[&route.back()]));
         for route in old.map(|(route, _)| *route).collect::<Vec<_>>() {
             self.reset(route);

@@ -9,7 +9,7 @@ use crate::workload::Signal;
 use crate::workload::access::{Addresses, revoke};
 use crate::world::{Failure, software};
 
-pub const STALE_RIGHTS: Scenario = Scenario {
+pub const STALE_PERMISSIONS: Scenario = Scenario {
     name: "stale-rights",
     hazard: 49,
     about: "users and access rules change while one node after another is cut off or restarts: no node may continue with \
@@ -18,10 +18,10 @@ pub const STALE_RIGHTS: Scenario = Scenario {
         small_cluster(plan, 3, 1);
         plan.demand_logins();
     },
-    script: stale_rights,
+    script: stale_permissions,
 };
 
-fn stale_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
+fn stale_permissions(harness: &mut Harness<'_>) -> Result<(), Failure> {
     for id in harness.world.node_ids() {
         // Clients still reach the node, which learns of all changes at once afterwards.
         let cut = harness.cut(&hosts([id]), &hosts(nodes_except(harness, &[id])));
@@ -43,15 +43,15 @@ fn stale_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
     }
 }
 
-pub const REVOKED_RIGHTS: Scenario = Scenario {
+pub const REVOKED_PERMISSIONS: Scenario = Scenario {
     name: "revoked-rights",
     hazard: 49,
     about: "a user with an open stream loses a right, and later gets a new password: its next write must be refused",
-    setup: STALE_RIGHTS.setup,
-    script: revoked_rights,
+    setup: STALE_PERMISSIONS.setup,
+    script: revoked_permissions,
 };
 
-fn revoked_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
+fn revoked_permissions(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let bootstrap = Addresses { grpc: harness.world.bootstrap(), kafka: harness.world.kafka_bootstrap() };
     let done = Signal::default();
     let signal = done.clone();

@@ -2,8 +2,8 @@
 
 use super::Scenario;
 use super::common::{first_partition, get_trio, ms, nodes_except, not_provoked, seconds, set, small_cluster};
-use crate::copies::survey;
-use crate::faults::damage::{Change, FileDamage};
+use crate::copies::scan;
+use crate::faults::damage::{Corruption, FileDamage};
 use crate::harness::Harness;
 use crate::run_plan::{RunPlan, compacted};
 use crate::workload::admin::AdminCommand;
@@ -44,7 +44,7 @@ fn shorten_in_outage(harness: &mut Harness<'_>, short: u64, nodes: Vec<u64>) -> 
         if let Some(older) =
             earlier.peek(&path).filter(|_| path.extension().is_some_and(|it| it == "journal"))
         {
-            damage(harness, short, &FileDamage { path, change: Change::Revert(older) });
+            damage(harness, short, &FileDamage { path, change: Corruption::Revert(older) });
         }
     }
     Ok(())
@@ -70,9 +70,9 @@ fn late_node(harness: &mut Harness<'_>) -> Result<(), Failure> {
     }
     let disk = &harness.world.node(damaged).machine().disk;
     let (path, end) = disk.last_write(".journal").ok_or_else(|| not_provoked("a journal"))?;
-    let batches = survey::batches((0, 0), &disk.peek(&path).unwrap_or_default()[..end as usize]);
+    let batches = scan::batches((0, 0), &disk.peek(&path).unwrap_or_default()[..end as usize]);
     let (_, bytes) = batches.last().ok_or_else(|| not_provoked("a batch in the journal"))?;
-    let change = Change::Zero { at: bytes.start / SECTOR * SECTOR, len: SECTOR };
+    let change = Corruption::Zero { at: bytes.start / SECTOR * SECTOR, len: SECTOR };
     damage(harness, damaged, &FileDamage { path, change });
     harness.start(good);
     harness.start(damaged);
@@ -156,9 +156,9 @@ fn bad_journal_copy(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.crash(1);
     let disk = &harness.world.node(1).machine().disk;
     let (path, end) = disk.last_write(".journal").ok_or_else(|| not_provoked("a journal"))?;
-    let batches = survey::batches((0, 0), &disk.peek(&path).unwrap_or_default()[..end as usize]);
+    let batches = scan::batches((0, 0), &disk.peek(&path).unwrap_or_default()[..end as usize]);
     let (_, bytes) = batches.get(batches.len() / 2).ok_or_else(|| not_provoked("a batch in the journal"))?;
-    damage(harness, 1, &FileDamage { path, change: Change::Flip { at: bytes.end - 1, bit: 0 } });
+    damage(harness, 1, &FileDamage { path, change: Corruption::Flip { at: bytes.end - 1, bit: 0 } });
     Ok(())
 }
 
@@ -178,9 +178,9 @@ pub(super) fn acknowledge(harness: &mut Harness<'_>, records: u64) -> Result<(),
 
 /// Flips a bit in the `nth` batch of a node's only log.
 pub(super) fn flip_batch(harness: &mut Harness<'_>, id: u64, nth: usize) -> Result<(), Failure> {
-    let batches = survey::in_segments(&harness.world.node(id).machine().disk, |_| true);
+    let batches = scan::in_segments(&harness.world.node(id).machine().disk, |_| true);
     let (_, path, bytes) = batches.into_iter().nth(nth).ok_or_else(|| not_provoked("enough batches"))?;
-    damage(harness, id, &FileDamage { path, change: Change::Flip { at: bytes.end - 1, bit: 0 } });
+    damage(harness, id, &FileDamage { path, change: Corruption::Flip { at: bytes.end - 1, bit: 0 } });
     Ok(())
 }
 

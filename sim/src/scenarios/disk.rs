@@ -5,7 +5,7 @@ use super::common::{
     files, first_partition, get_trio, incompressible_values, is_back, ms, not_provoked, seconds, set,
     short_replica_lag, small_cluster,
 };
-use crate::copies::survey;
+use crate::copies::scan;
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::history::Acks;
@@ -274,7 +274,7 @@ fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
 fn journal_generation(harness: &Harness<'_>, id: u64) -> u64 {
     let disk = &harness.world.node(id).machine().disk;
     let journals = files(harness, id, "journal").into_iter().filter_map(|path| disk.peek(&path));
-    journals.flat_map(|journal| survey::groups(&journal)).map(|(_, generation)| generation).max().unwrap_or(0)
+    journals.flat_map(|journal| scan::groups(&journal)).map(|(_, generation)| generation).max().unwrap_or(0)
 }
 
 pub const PARTITION_EXPLOSION: Scenario = Scenario {

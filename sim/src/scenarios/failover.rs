@@ -165,7 +165,7 @@ fn unclean_election(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     }
     let behind = harness.replica(last, &tp).map_or(0, |at| at.log_end);
     harness.run_for(seconds(1))?;
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     harness.crash(leader);
     harness.crash(second);
     let unclean = |harness: &Harness<'_>| harness.partition(&tp).unclean_epoch > unclean_before;
@@ -173,7 +173,7 @@ fn unclean_election(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         return Ok(false);
     }
     let truncated = |harness: &Harness<'_>| {
-        harness.history[told..]
+        harness.history[first_event..]
             .iter()
             .any(|event| matches!(&event.kind, EventKind::Truncated { position, .. } if *position > behind))
     };
@@ -201,17 +201,17 @@ fn hw_regression(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.cut_one_way(&hosts([leader]), &hosts([second]));
     let high = |harness: &Harness<'_>, node| harness.replica(node, &tp).map_or(0, |at| at.high_watermark);
     let began = harness.history.len();
-    let told = |harness: &Harness<'_>| {
+    let highest_end_read = |harness: &Harness<'_>| {
         let ends = harness.history[began..].iter().filter_map(|event| match &event.kind {
             EventKind::EndRead { tp: of, latest: true, offset, .. } if *of == tp => Some(*offset),
             _ => None,
         });
         ends.max().unwrap_or(0)
     };
-    if !harness.wait(seconds(5), |harness| told(harness) > high(harness, second))? {
+    if !harness.wait(seconds(5), |harness| highest_end_read(harness) > high(harness, second))? {
         return Ok(false);
     }
-    let visible = told(harness);
+    let visible = highest_end_read(harness);
     harness.crash(leader);
     if !harness.wait(seconds(10), |harness| harness.leader_of(&tp) == Some(second))? {
         return Ok(false);
@@ -249,10 +249,10 @@ fn early_visibility(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         harness.slow_link(&host(leader), &host(follower), ms(150));
     }
     harness.run_for(seconds(1))?;
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let early = |harness: &Harness<'_>| {
         let high = harness.replica(leader, &tp).map_or(i64::MAX, |at| at.high_watermark);
-        harness.history[told..].iter().rev().find_map(|event| match event.kind {
+        harness.history[first_event..].iter().rev().find_map(|event| match event.kind {
             EventKind::Sent { outcome: Outcome::Acknowledged(Some(offset)), .. } if offset >= high => {
                 Some(offset)
             }

@@ -62,9 +62,9 @@ fn zombie_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         members(&harness.agreed()) == 3
     })?;
     harness.run_for(ms(500))?;
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let begun = |harness: &Harness<'_>| {
-        harness.history[told..].iter().any(|event| match &event.kind {
+        harness.history[first_event..].iter().any(|event| match &event.kind {
             EventKind::Commit { session, .. } => {
                 harness.world.recorder().client_of(*session).as_deref() == Some("member-0")
             }
@@ -82,7 +82,9 @@ fn zombie_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let replaced =
         |harness: &Harness<'_>| generation(&harness.agreed()) > before && members(&harness.agreed()) == 2;
     let late = harness.wait(seconds(12), replaced)?
-        && open_commits(&harness.history[told..]).iter().any(|own| *own < generation(&harness.agreed()));
+        && open_commits(&harness.history[first_event..])
+            .iter()
+            .any(|own| *own < generation(&harness.agreed()));
     held.into_iter().for_each(|link| harness.repair(link));
     harness.run_for(seconds(1))?;
     Ok(late)
@@ -121,10 +123,10 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let Some(old) = harness.coordinator(&harness.agreed(), GROUP) else { return Ok(false) };
     let Some(controller) = controller_except(harness, &[old])? else { return Ok(false) };
     let away = harness.crash_client("member-1");
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let works_alone = |harness: &Harness<'_>| {
         members(&harness.agreed()) == 1
-            && open_commits(&harness.history[told..]) == [generation(&harness.agreed())]
+            && open_commits(&harness.history[first_event..]) == [generation(&harness.agreed())]
     };
     if !harness.wait(seconds(10), works_alone)? {
         harness.repair(away);
@@ -146,7 +148,7 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         return Ok(false);
     }
     let agreed = harness.agreed();
-    let Some(stuck) = unapplied_commit(&harness.history[told..], &agreed) else { return Ok(false) };
+    let Some(stuck) = unapplied_commit(&harness.history[first_event..], &agreed) else { return Ok(false) };
     harness.repair(held);
     // Nobody else commits. The invariant alone would accept the offsets, because no later commit has replaced them.
     if harness.wait(ms(500), |harness| harness.agreed().offsets != agreed.offsets)? {
@@ -159,7 +161,7 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     // A commit that was lost on its way has an unknown outcome. A refusal shows that it has arrived.
     harness.repair(paused);
     harness.wait(seconds(2), |harness| {
-        harness.history[told..].iter().any(|event| {
+        harness.history[first_event..].iter().any(|event| {
             matches!(event.kind, EventKind::Committed { commit, outcome: Outcome::Failed(_), .. } if commit == stuck)
         })
     })
@@ -223,9 +225,9 @@ fn offset_rewind(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let mut hits = 0;
     for _ in 0..4 {
         harness.settle()?;
-        let told = harness.history.len();
+        let first_event = harness.history.len();
         let acknowledged = |harness: &Harness<'_>| {
-            harness.history[told..].iter().any(|event| {
+            harness.history[first_event..].iter().any(|event| {
                 matches!(event.kind, EventKind::Committed { outcome: Outcome::Acknowledged(()), .. })
             })
         };
@@ -234,11 +236,11 @@ fn offset_rewind(harness: &mut Harness<'_>) -> Result<(), Failure> {
         }
         let Some(coordinator) = harness.coordinator(&harness.agreed(), GROUP) else { continue };
         harness.lose_power(coordinator, strandline_storage::disk::sim::UnsyncedData::Lost);
-        let told = harness.history.len();
+        let first_event = harness.history.len();
         let now = harness.world.now_us();
         let succeeded = harness.wait(seconds(10), |harness| {
             harness.coordinator(&harness.agreed(), GROUP).is_some_and(|id| id != coordinator)
-                && harness.history[told..].iter().any(|event| {
+                && harness.history[first_event..].iter().any(|event| {
                     matches!(event.kind, EventKind::OffsetRead { asked_us, offset: Some(_), .. } if asked_us > now)
                 })
         })?;
@@ -385,7 +387,7 @@ fn rebalance_storm(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.until(seconds(12), "the group did not stop rebalancing", at_rest)?;
     // A returning member changes assignments but must not evict others.
     let before = generation(&harness.agreed());
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let away = harness.crash_client("member-7");
     harness.run_for(ms(500))?;
     harness.repair(away);
@@ -395,7 +397,7 @@ fn rebalance_storm(harness: &mut Harness<'_>) -> Result<(), Failure> {
             false => Err("no member noticed the restarted members".to_owned()),
         }
     })?;
-    match harness.history[told..].iter().find(|event| matches!(event.kind, EventKind::Lost { .. })) {
+    match harness.history[first_event..].iter().find(|event| matches!(event.kind, EventKind::Lost { .. })) {
         None => Ok(()),
         Some(event) => {
             let what = format!(
@@ -437,14 +439,14 @@ fn retry_duplicate(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.run_for(ms(300))?;
     let high = harness.replica(leader, &tp).map_or(0, |at| at.high_watermark);
     harness.crash(leader);
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let sent = |event: &Event| match event.kind {
         EventKind::Send { attempt, .. } => Some(attempt),
         _ => None,
     };
     let before: BTreeSet<Attempt> = harness.history.iter().filter_map(sent).collect();
     harness.wait(seconds(15), |harness| {
-        harness.history[told..].iter().any(|event| {
+        harness.history[first_event..].iter().any(|event| {
             matches!(event.kind, EventKind::Sent { attempt, outcome: Outcome::Acknowledged(Some(offset)), .. }
                 if before.contains(&attempt) && offset < high)
         })
@@ -476,7 +478,7 @@ fn repeated_keys(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     }
     let (next, ..) = get_trio(harness, &tp)?;
     harness.run_for(seconds(3))?;
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     harness.crash(next);
     harness.start_in(next, seconds(2));
     let acknowledged = |event: &Event| match event.kind {
@@ -485,7 +487,10 @@ fn repeated_keys(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     };
     let before: BTreeSet<Attempt> = harness.history.iter().filter_map(acknowledged).collect();
     harness.wait(seconds(15), |harness| {
-        harness.history[told..].iter().filter_map(acknowledged).any(|attempt| before.contains(&attempt))
+        harness.history[first_event..]
+            .iter()
+            .filter_map(acknowledged)
+            .any(|attempt| before.contains(&attempt))
     })
 }
 

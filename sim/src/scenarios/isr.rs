@@ -436,9 +436,9 @@ fn follower_read(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         .filter(|tp| harness.leader_of(tp) == Some(leader))
         .map(|tp| (tp.clone(), harness.replica(leader, &tp).map_or(0, |at| at.high_watermark)))
         .collect();
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let read = harness.wait(seconds(6), |harness| {
-        harness.history[told..].iter().any(|event| match &event.kind {
+        harness.history[first_event..].iter().any(|event| match &event.kind {
             EventKind::Read { session, tp, offset, .. } => {
                 shown.iter().any(|(of, end)| of == tp && offset > end)
                     && harness.world.recorder().client_of(*session).as_deref() == Some(READER)

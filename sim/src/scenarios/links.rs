@@ -3,10 +3,10 @@
 
 use super::Scenario;
 use super::common::not_provoked;
-use crate::linked::{Interruption, Kind, LinkedPlan, Pair};
+use crate::linked::{ClusterPair, LinkKind, LinkedPlan, RewindFaults};
 use crate::world::Failure;
 
-/// Attempts of an act that may miss its moment.
+/// Attempts of an action that may miss its moment.
 const TRIES: usize = 6;
 
 pub const TWO_WRITERS: Scenario = Scenario {
@@ -17,10 +17,10 @@ pub const TWO_WRITERS: Scenario = Scenario {
     script: |_| Ok(()),
 };
 
-fn two_writers(pair: &mut Pair<'_, '_>) -> Result<(), Failure> {
+fn two_writers(pair: &mut ClusterPair<'_, '_>) -> Result<(), Failure> {
     match pair.kind {
-        Kind::Migration => pair.cut_over_too_early()?,
-        Kind::Mirror => pair.link()?,
+        LinkKind::Migration => pair.cut_over_too_early()?,
+        LinkKind::Mirror => pair.link()?,
     }
     (0..3).try_for_each(|_| pair.switch())
 }
@@ -30,8 +30,9 @@ pub const DIVERGED_COPY: Scenario = Scenario {
     hazard: 56,
     about: "an unclean election loses records that a link has copied, and others take their offsets before it notices",
     setup: |plan| {
-        let script =
-            |pair: &mut Pair<'_, '_>| lose(pair, Interruption { is_cut_off: true, loses_power: false });
+        let script = |pair: &mut ClusterPair<'_, '_>| {
+            lose(pair, RewindFaults { is_cut_off: true, loses_power: false })
+        };
         LinkedPlan { kind: None, script }.apply(plan);
     },
     script: |_| Ok(()),
@@ -42,16 +43,17 @@ pub const INTERRUPTED_REWIND: Scenario = Scenario {
     hazard: 57,
     about: "the leader of a copy loses power after its rewind was agreed, and before it has cut its log",
     setup: |plan| {
-        let script =
-            |pair: &mut Pair<'_, '_>| lose(pair, Interruption { is_cut_off: false, loses_power: true });
+        let script = |pair: &mut ClusterPair<'_, '_>| {
+            lose(pair, RewindFaults { is_cut_off: false, loses_power: true })
+        };
         LinkedPlan { kind: None, script }.apply(plan);
     },
     script: |_| Ok(()),
 };
 
-fn lose(pair: &mut Pair<'_, '_>, interruption: Interruption) -> Result<(), Failure> {
+fn lose(pair: &mut ClusterPair<'_, '_>, rewind_faults: RewindFaults) -> Result<(), Failure> {
     pair.link()?;
-    provoke(pair, "the copy had records that were lost", |pair| pair.lose_records(interruption))
+    provoke(pair, "the copy had records that were lost", |pair| pair.lose_records(rewind_faults))
 }
 
 pub const MOVED_GROUP: Scenario = Scenario {
@@ -62,7 +64,7 @@ pub const MOVED_GROUP: Scenario = Scenario {
     script: |_| Ok(()),
 };
 
-fn moved_group(pair: &mut Pair<'_, '_>) -> Result<(), Failure> {
+fn moved_group(pair: &mut ClusterPair<'_, '_>) -> Result<(), Failure> {
     pair.link()?;
     for number in 0..4 {
         if number == 2 {
@@ -78,23 +80,23 @@ pub const LOST_PRIMARY: Scenario = Scenario {
     name: "lost-primary",
     hazard: 59,
     about: "a cluster loses power under load, its mirror is promoted, and it rejoins; the status must have named the loss",
-    setup: |plan| LinkedPlan { kind: Some(Kind::Mirror), script: lost_primary }.apply(plan),
+    setup: |plan| LinkedPlan { kind: Some(LinkKind::Mirror), script: lost_primary }.apply(plan),
     script: |_| Ok(()),
 };
 
-fn lost_primary(pair: &mut Pair<'_, '_>) -> Result<(), Failure> {
+fn lost_primary(pair: &mut ClusterPair<'_, '_>) -> Result<(), Failure> {
     pair.link()?;
     provoke(pair, "the lost cluster had records that its mirror lacked", |pair| pair.lose_cluster())?;
     pair.switch()
 }
 
 fn provoke(
-    pair: &mut Pair<'_, '_>,
+    pair: &mut ClusterPair<'_, '_>,
     what: &str,
-    act: impl Fn(&mut Pair<'_, '_>) -> Result<bool, Failure>,
+    action: impl Fn(&mut ClusterPair<'_, '_>) -> Result<bool, Failure>,
 ) -> Result<(), Failure> {
     for _ in 0..TRIES {
-        if act(pair)? {
+        if action(pair)? {
             return Ok(());
         }
     }

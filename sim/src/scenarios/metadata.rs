@@ -198,8 +198,8 @@ pub const FORMER_MAJORITY: Scenario = Scenario {
 fn remove(harness: &mut Harness<'_>, id: u64) -> Result<(), Failure> {
     for _ in 0..5 {
         let command = harness.commands.submit(AdminCommand::RemoveNode { node: id });
-        let is_answered = |harness: &Harness<'_>| harness.commands.result(command).is_some();
-        harness.require(seconds(40), "an answer about a removal", is_answered)?;
+        let has_response = |harness: &Harness<'_>| harness.commands.result(command).is_some();
+        harness.require(seconds(40), "an answer about a removal", has_response)?;
         if matches!(harness.commands.result(command), Some(Ok(()))) {
             return Ok(());
         }
@@ -469,7 +469,7 @@ fn stale_client_metadata(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     if !harness.wait(seconds(20), |harness| harness.leader_of(&tp).is_some_and(|id| id != leader))? {
         return Ok(false);
     }
-    // Records in flight are still answered; after that nothing may be acknowledged.
+    // Records in flight still get responses; after that nothing may be acknowledged.
     harness.run_for(seconds(1))?;
     let before = harness.work.acknowledged;
     harness.run_for(seconds(2))?;

@@ -2,15 +2,16 @@
 //! oracle's checks. It also fails if its hazard did not happen.
 
 mod access;
-mod audited;
+mod bit_rot;
 pub(crate) mod common;
 mod copies;
 mod disk;
 mod failover;
 mod groups;
+mod health_reports;
 mod invalid_batches;
 mod isr;
-mod lasting;
+mod lasting_faults;
 mod links;
 mod log_start;
 mod logs;
@@ -18,15 +19,14 @@ mod metadata;
 mod neighbours;
 mod network;
 mod operations;
-mod outcomes;
 mod raft;
 mod registry;
 mod rejoin;
 mod replicas;
 mod retention;
-mod rot;
 mod tiers;
 mod transactions;
+mod unknown_outcomes;
 mod walks;
 
 use crate::harness::Harness;
@@ -70,7 +70,7 @@ static SCENARIOS: &[Scenario] = &[
     failover::LOST_EPOCH,
     failover::UNCLEAN_ELECTION,
     isr::ZOMBIE_LEADER,
-    lasting::CUT_OFF_LEADER,
+    lasting_faults::CUT_OFF_LEADER,
     isr::LOCAL_ISR_SHRINK,
     isr::STALE_FOLLOWER_IN_ISR,
     isr::LATE_FETCH,
@@ -123,20 +123,20 @@ static SCENARIOS: &[Scenario] = &[
     logs::TRUNCATED_KEYS,
     transactions::LATE_TRANSACTION,
     groups::UNKNOWN_OUTCOME,
-    outcomes::DEPOSED_LEADER,
-    outcomes::EXPIRED_IN_FLIGHT,
+    unknown_outcomes::DEPOSED_LEADER,
+    unknown_outcomes::EXPIRED_IN_FLIGHT,
     disk::TORN_WRITE,
     disk::TORN_SEGMENT,
     disk::TORN_BULK,
-    rot::BIT_ROT,
-    rot::ROTTEN_READ,
-    rot::JOURNAL_ROT,
-    rot::SILENT_LOSS,
+    bit_rot::BIT_ROT,
+    bit_rot::ROTTEN_READ,
+    bit_rot::JOURNAL_ROT,
+    bit_rot::SILENT_LOSS,
     walks::DAMAGE_WALKS,
     disk::FSYNC_ERROR,
     disk::UNSYNCED_SEGMENT,
     disk::DISK_FULL,
-    rot::INDEX_LOST,
+    bit_rot::INDEX_LOST,
     disk::CHECKPOINT_FULL,
     disk::CRASH_POINTS,
     log_start::KILLED_AFTER_DELETION,
@@ -145,19 +145,19 @@ static SCENARIOS: &[Scenario] = &[
     retention::BAD_TIMESTAMPS,
     disk::SLOW_DISK,
     disk::SLOW_FOLLOWER,
-    lasting::SLOW_READS,
-    lasting::SLOW_MAJORITY,
-    lasting::SLOW_SURVIVORS,
+    lasting_faults::SLOW_READS,
+    lasting_faults::SLOW_MAJORITY,
+    lasting_faults::SLOW_SURVIVORS,
     network::MESSY_NETWORK,
-    network::LOST_ANSWER,
+    network::LOST_RESPONSE,
     network::DEAF_NODE,
-    lasting::DEAF_LEADER,
+    lasting_faults::DEAF_LEADER,
     walks::REPLICATION_WALKS,
     invalid_batches::LYING_CLIENT,
     disk::PARTITION_EXPLOSION,
     operations::VERSION_SKEW,
-    access::STALE_RIGHTS,
-    access::REVOKED_RIGHTS,
+    access::STALE_PERMISSIONS,
+    access::REVOKED_PERMISSIONS,
     registry::STALE_SCHEMAS,
     transactions::TORN_TRANSACTION,
     transactions::HANGING_TRANSACTION,
@@ -176,11 +176,11 @@ static SCENARIOS: &[Scenario] = &[
     copies::SCATTERED_DAMAGE,
     copies::ONLY_COPY,
     copies::BAD_JOURNAL_COPY,
-    audited::LOST_ZONE,
-    audited::MOVED_ADDRESSES,
-    audited::MISSING_LISTENER,
-    audited::LOST_SEGMENTS,
-    audited::SLOWER_FOLLOWER,
+    health_reports::LOST_ZONE,
+    health_reports::MOVED_ADDRESSES,
+    health_reports::MISSING_LISTENER,
+    health_reports::LOST_SEGMENTS,
+    health_reports::SLOWER_FOLLOWER,
     neighbours::STALLED_BACKFILL,
     neighbours::FLOODED_LEADER,
     neighbours::FLOODED_FOLLOWERS,
@@ -199,20 +199,20 @@ pub fn named(name: &str) -> Option<&'static Scenario> {
 
 /// A hazard without a scenario, and the reason.
 #[derive(Clone, Copy, Debug)]
-pub struct NotYet {
+pub struct UncoveredHazard {
     pub name: &'static str,
     pub hazard: u8,
     pub why: &'static str,
 }
 
 /// Hazards that do not apply to the current code, or that other kinds of tests cover.
-pub fn not_yet() -> &'static [NotYet] {
-    const fn it(hazard: u8, name: &'static str, why: &'static str) -> NotYet {
-        NotYet { name, hazard, why }
+pub fn uncovered_hazards() -> &'static [UncoveredHazard] {
+    const fn it(hazard: u8, name: &'static str, why: &'static str) -> UncoveredHazard {
+        UncoveredHazard { name, hazard, why }
     }
     const IN_QUEUES: &str = "explorations cover it, with the condition `queues`";
     const IN_TIERING: &str = "explorations cover it, with the condition `tiering`";
-    static LIST: &[NotYet] = &[
+    static LIST: &[UncoveredHazard] = &[
         it(
             16,
             "apply-torn",
@@ -255,8 +255,8 @@ mod tests {
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {
         let played: BTreeSet<u8> = all().iter().map(|scenario| scenario.hazard).collect();
-        let excused: BTreeSet<u8> = not_yet().iter().map(|hazard| hazard.hazard).collect();
-        assert_eq!(not_yet().len(), excused.len(), "a hazard has two excuses");
+        let excused: BTreeSet<u8> = uncovered_hazards().iter().map(|hazard| hazard.hazard).collect();
+        assert_eq!(uncovered_hazards().len(), excused.len(), "a hazard has two excuses");
         assert!(played.is_disjoint(&excused), "a hazard has both a scenario and an excuse");
         let once: BTreeSet<u8> = played.union(&excused).copied().collect();
         assert_eq!(once, (1..=HAZARDS).collect());

@@ -3,7 +3,7 @@
 use super::Scenario;
 use crate::conditions::neighbours::{Neighbour, draw_requests, run_beside, setup};
 use crate::harness::Harness;
-use crate::workload::neighbours::Requests;
+use crate::workload::neighbours::RequestKind;
 use crate::world::Failure;
 
 pub const STALLED_BACKFILL: Scenario = Scenario {
@@ -46,7 +46,7 @@ pub const STALLED_READER: Scenario = Scenario {
     script: |harness| run_beside(harness, &[Neighbour::StalledReader]),
 };
 
-fn run_beside_writer(harness: &mut Harness<'_>, writer: fn(Requests) -> Neighbour) -> Result<(), Failure> {
+fn run_beside_writer(harness: &mut Harness<'_>, writer: fn(RequestKind) -> Neighbour) -> Result<(), Failure> {
     let requests = draw_requests(&mut harness.world.seed().fork("requests").rng());
     run_beside(harness, &[writer(requests)])
 }

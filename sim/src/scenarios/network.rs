@@ -59,24 +59,24 @@ fn messy_network(harness: &mut Harness<'_>) -> Result<(), Failure> {
     }
 }
 
-pub const LOST_ANSWER: Scenario = Scenario {
+pub const LOST_RESPONSE: Scenario = Scenario {
     name: "lost-answer",
     hazard: 44,
     about: "the leader of Raft deletes a topic and dies before its response reaches the node that forwarded \
         the request",
     setup: |plan| small_cluster(plan, 3, 1),
-    script: |harness| harness.provoke(6, "the response was lost, and the topic is deleted", lost_answer),
+    script: |harness| harness.provoke(6, "the response was lost, and the topic is deleted", lost_response),
 };
 
-fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+fn lost_response(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let Some(controller) = harness.controller() else { return Ok(false) };
     let asked = nodes_except(harness, &[controller])[0];
     let name = format!("short-lived-{}", harness.world.now_us());
-    let (go, told): (Signal, Arc<Mutex<Option<strandline_client::Result<()>>>>) = Default::default();
+    let (go, response): (Signal, Arc<Mutex<Option<strandline_client::Result<()>>>>) = Default::default();
     let address = harness.world.address_of(asked);
     let wanted = name.clone();
     let stop = go.clone();
-    let response = told.clone();
+    let client_response = response.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let made = client.admin().create_topic(NewTopic::new(&wanted).partitions(1)).await;
@@ -87,7 +87,7 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
             Ok(_) => client.admin().delete_topic(&wanted).await,
             Err(error) => Err(error),
         };
-        *response.lock() = Some(gone);
+        *client_response.lock() = Some(gone);
     };
     harness.world.add_client(&format!("maker-{}", harness.world.now_us()), software(code));
     let is_there = |harness: &Harness<'_>| harness.agreed().partitions.keys().any(|tp| *tp.topic == *name);
@@ -104,8 +104,8 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.crash(controller);
     harness.repair(deaf);
     harness.start_in(controller, ms(500));
-    harness.require(seconds(40), "an answer", |_| told.lock().is_some())?;
-    match told.lock().take() {
+    harness.require(seconds(40), "an answer", |_| response.lock().is_some())?;
+    match response.lock().take() {
         Some(Err(error)) if gone && !error.may_have_happened() => {
             let what = format!("node {asked} deleted {name}, and says that it has not: {error}");
             Err(Failure::Safety(Violation { invariant: "I3-phantoms", what }))

@@ -3,8 +3,8 @@
 use super::Scenario;
 use super::common::{not_provoked, quiet_cluster, seconds, small_cluster};
 use crate::conditions::command_effects::check_effect;
-use crate::conditions::commanding::Operator;
-use crate::conditions::shell::{Shell, Terms, calmly};
+use crate::conditions::command_runner::Operator;
+use crate::conditions::shell::{Shell, Terms, retry_without_faults};
 use crate::conditions::{backup, version_skew};
 use crate::harness::Harness;
 use crate::history::commands::{Command, TopicSpec};
@@ -46,7 +46,7 @@ fn replaced_at_minimum(harness: &mut Harness<'_>) -> Result<(), Failure> {
     create_topic(operator, 2)?;
     operator.wipe();
     operator.wait_until_fenced(NODE)?;
-    operator.insist(Command::Replace { node: NODE, with: None })?;
+    operator.retry_until_success(Command::Replace { node: NODE, with: None })?;
     operator.readmit();
     operator.settle(Duration::ZERO)
 }
@@ -80,9 +80,9 @@ fn lost_only_replica(harness: &mut Harness<'_>) -> Result<(), Failure> {
         return Err(not_provoked("the node was replaced before the loss was accepted"));
     }
     for (tp, _) in lost {
-        operator.insist(Command::ElectEmpty { tp: tp.clone() })?;
+        operator.retry_until_success(Command::ElectEmpty { tp: tp.clone() })?;
     }
-    operator.insist(replace)?;
+    operator.retry_until_success(replace)?;
     operator.readmit();
     operator.settle(Duration::ZERO)
 }
@@ -93,7 +93,7 @@ fn create_topic(operator: &mut Operator<'_, '_>, replicas: usize) -> Result<Arc<
     let replicas = Some(replicas);
     let spec =
         TopicSpec { topic: topic.clone(), partitions: 3, replicas, may_grow: false, min_insync: Some(2) };
-    operator.insist(Command::CreateTopic(spec))?;
+    operator.retry_until_success(Command::CreateTopic(spec))?;
     operator.settle(Duration::ZERO)?;
     match operator.image.partitions.iter().any(|(tp, of)| tp.topic == topic && of.replicas.contains(&NODE)) {
         true => Ok(topic),
@@ -125,7 +125,7 @@ fn degraded_restore(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.require(seconds(20), "the fencing of a node", |harness| {
         harness.agreed().brokers.values().any(|broker| broker.fenced)
     })?;
-    calmly(harness, "no restore succeeds", |harness| {
+    retry_without_faults(harness, "no restore succeeds", |harness| {
         backup::try_restore(harness, &shell, &backup, Terms::CALM)
     })?;
     backup::compare(harness, &shell, &backup, &originals)
@@ -139,5 +139,5 @@ pub const VERSION_SKEW: Scenario = Scenario {
         quiet_cluster(plan, 1);
         plan.releases.insert(NODE, OLD_VERSION);
     },
-    script: |harness| version_skew::expect_answers(harness, OLD_VERSION),
+    script: |harness| version_skew::expect_features(harness, OLD_VERSION),
 };

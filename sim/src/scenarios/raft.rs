@@ -182,17 +182,17 @@ fn ask(
     node: u64,
     request: impl AsyncFnOnce(Admin) -> strandline_client::Result<()> + Clone + 'static,
 ) -> Result<strandline_client::Result<()>, Failure> {
-    let told: Arc<Mutex<Option<strandline_client::Result<()>>>> = Arc::default();
+    let response: Arc<Mutex<Option<strandline_client::Result<()>>>> = Arc::default();
     let address = harness.world.address_of(node);
-    let response = told.clone();
+    let client_response = response.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let result = request.clone()(client.admin()).await;
-        *response.lock() = Some(result);
+        *client_response.lock() = Some(result);
     };
     harness.world.add_client(&format!("asker-{}", harness.world.now_us()), software(code));
-    harness.require(seconds(40), "an answer", |_| told.lock().is_some())?;
-    Ok(told.lock().take().expect("it was just there"))
+    harness.require(seconds(40), "an answer", |_| response.lock().is_some())?;
+    Ok(response.lock().take().expect("it was just there"))
 }
 
 fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
@@ -265,8 +265,8 @@ pub fn start_storm(harness: &mut Harness<'_>) -> Signal {
     let stop = Signal::default();
     let bootstrap = harness.world.bootstrap();
     let topic = harness.plan.topics[0].name.clone();
-    let told = stop.clone();
-    let code = async move |world| storm(world, bootstrap.clone(), topic.clone(), told.clone()).await;
+    let client_stop = stop.clone();
+    let code = async move |world| storm(world, bootstrap.clone(), topic.clone(), client_stop.clone()).await;
     harness.world.add_client(&format!("storm-{}", harness.world.now_us()), software(code));
     stop
 }

@@ -48,7 +48,7 @@ fn retention_under_reader(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let start = |harness: &Harness<'_>| {
         harness.leader_of(&tp).and_then(|leader| harness.replica(leader, &tp)).map_or(0, |at| at.log_start)
     };
-    let told = harness.history.len();
+    let first_event = harness.history.len();
     let stood = end(harness);
     let paused = harness.pause("reader-0");
     if !harness.wait(seconds(40), |harness| start(harness) > stood)? {
@@ -56,7 +56,7 @@ fn retention_under_reader(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     }
     harness.repair(paused);
     harness.wait(seconds(20), |harness| {
-        harness.history[told..]
+        harness.history[first_event..]
             .iter()
             .any(|event| matches!(event.kind, EventKind::OutOfRange { position, log_start, .. } if position < log_start))
     })

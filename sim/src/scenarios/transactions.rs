@@ -8,7 +8,7 @@ use crate::history::Tp;
 use crate::invariants::batch::Marker;
 use crate::invariants::i34_nothing_hangs::{batches_of, open_in};
 use crate::run_plan::RunPlan;
-use crate::workload::transactions::{BALANCES, Flow, Mishaps, NAME, SecondTopic, TransactionPlan};
+use crate::workload::transactions::{BALANCES, Mishaps, NAME, ProducerKind, SecondTopic, TransactionPlan};
 use crate::world::Failure;
 use strandline_storage::disk::sim::UnsyncedData;
 
@@ -18,7 +18,7 @@ fn transactional(plan: &mut RunPlan, mishaps: Mishaps) -> &mut TransactionPlan {
     (plan.readers, plan.members) = (0, 0);
     plan.overrides.producer = |_, plan| plan.pause = ms(50);
     let transactions = plan.use_transactions();
-    transactions.writers = vec![Flow::Older, Flow::Version2, Flow::Sdk];
+    transactions.writers = vec![ProducerKind::Older, ProducerKind::Version2, ProducerKind::Sdk];
     (transactions.mishaps, transactions.new_ids) = (mishaps, false);
     transactions.second_topic = SecondTopic::Compacted;
     transactions

@@ -86,7 +86,7 @@ pub struct AdminCommands(Arc<Mutex<CommandQueue>>);
 struct CommandQueue {
     next: u64,
     /// In the order in which they are tried. Urgent ones follow the command that may have begun.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedCommand>,
     done: BTreeMap<u64, Result<(), String>>,
     /// Numbers of replicas requested for each partition, and for all partitions of a topic.
     of_partition: BTreeMap<Tp, BTreeSet<usize>>,
@@ -94,7 +94,7 @@ struct CommandQueue {
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct QueuedCommand {
     number: u64,
     command: AdminCommand,
     is_urgent: bool,
@@ -128,7 +128,7 @@ impl AdminCommands {
         let mut after_first = queue.waiting.iter().skip(1);
         let not_urgent = after_first.position(|waiting| !waiting.is_urgent).filter(|_| is_urgent);
         let place = not_urgent.map_or(queue.waiting.len(), |at| at + 1);
-        queue.waiting.insert(place, Waiting { number, command, is_urgent });
+        queue.waiting.insert(place, QueuedCommand { number, command, is_urgent });
         number
     }
 
@@ -155,7 +155,7 @@ impl AdminCommands {
         queue.done.len() as u64 == queue.next
     }
 
-    fn first(&self) -> Option<Waiting> {
+    fn first(&self) -> Option<QueuedCommand> {
         self.0.lock().waiting.front().cloned()
     }
 
@@ -172,7 +172,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub async fn operate(world: ClientWorld, bootstrap: String, commands: AdminCommands) {
     let client = world.sdk(&bootstrap).build().expect("the options are usable");
     loop {
-        let Some(Waiting { number, command, .. }) = commands.first() else {
+        let Some(QueuedCommand { number, command, .. }) = commands.first() else {
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };

@@ -1,5 +1,5 @@
-//! The auditor asks the cluster what it says about itself: the verdict, `can-stop` and the doctor. It runs in the admin
-//! client's process, which no planned fault kills.
+//! The auditor is a client that requests the cluster's health reports: the verdict, `can-stop` and the doctor. It runs
+//! in the admin client's process, which no planned fault kills.
 //!
 //! Runs with links or applications have no auditor.
 

@@ -1,10 +1,10 @@
 //! Clients that flood, stall or misbehave, and a newcomer that must be served beside them.
 //!
-//! They work on topics of their own, and the history does not get their records. Each runs until its signal is set, and
+//! They work on topics of their own, and their records are not in the history. Each runs until its signal is set, and
 //! then drops its connections.
 
 use super::Signal;
-use super::kafka::{Fields, Identity, encode, open};
+use super::kafka::{ProducerIdentity, RecordContent, encode, open};
 use crate::harness::controls::host;
 use crate::world::{ClientSoftware, ClientWorld, GRPC_PORT, KAFKA_PORT, software};
 use bytes::Bytes;
@@ -31,20 +31,21 @@ const RECONNECT: Duration = Duration::from_millis(200);
 
 /// The protocol and the size of a neighbour's writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requests {
+pub enum RequestKind {
     /// Below the 64 KiB from which a node treats a write as large.
     SmallKafka,
     LargeKafka,
     LargeSdk,
 }
 
-impl Requests {
-    pub const ALL: [Requests; 3] = [Requests::SmallKafka, Requests::LargeKafka, Requests::LargeSdk];
+impl RequestKind {
+    pub const ALL: [RequestKind; 3] =
+        [RequestKind::SmallKafka, RequestKind::LargeKafka, RequestKind::LargeSdk];
 
     fn bytes(self) -> usize {
         match self {
-            Requests::SmallKafka => 50_000,
-            Requests::LargeKafka | Requests::LargeSdk => 250_000,
+            RequestKind::SmallKafka => 50_000,
+            RequestKind::LargeKafka | RequestKind::LargeSdk => 250_000,
         }
     }
 }
@@ -57,7 +58,7 @@ pub struct BulkWriter {
     /// A Kafka request has a batch for each of them, and the SDK writes to them in turn.
     pub partitions: i32,
     pub acks: Acks,
-    pub requests: Requests,
+    pub requests: RequestKind,
     pub connections: usize,
     /// Bytes after which a connection stops writing. It stays open.
     pub bytes_per_connection: usize,
@@ -73,8 +74,8 @@ impl BulkWriter {
     async fn write(&self, world: &ClientWorld) {
         let count = self.bytes_per_connection / self.requests.bytes();
         match self.requests {
-            Requests::SmallKafka | Requests::LargeKafka => self.write_with_kafka(world, count).await,
-            Requests::LargeSdk => self.write_with_sdk(world, count).await,
+            RequestKind::SmallKafka | RequestKind::LargeKafka => self.write_with_kafka(world, count).await,
+            RequestKind::LargeSdk => self.write_with_sdk(world, count).await,
         }
     }
 
@@ -140,7 +141,8 @@ pub fn producer_churn(leader: u64, topic: &'static str, stop: Signal) -> ClientS
             let batches = &mut request.topic_data[0].partition_data;
             let empty = batches.remove(0);
             for number in 0..PRODUCERS_AT_ONCE {
-                let identity = Identity { id: FIRST_ID + round * PRODUCERS_AT_ONCE + number, epoch: 0 };
+                let identity =
+                    ProducerIdentity { id: FIRST_ID + round * PRODUCERS_AT_ONCE + number, epoch: 0 };
                 batches.push(empty.clone().with_records(Some(batch_of(&world, b"n", Some(identity)))));
             }
             if connection.begin(PRODUCE_VERSION, &request, PRODUCE_TIMEOUT).await.is_err() {
@@ -199,7 +201,7 @@ async fn write_as_new_producer(world: &ClientWorld, leader: u64, topic: &str) ->
     if response.error_code != 0 {
         return None;
     }
-    let identity = Identity { id: response.producer_id.0, epoch: response.producer_epoch };
+    let identity = ProducerIdentity { id: response.producer_id.0, epoch: response.producer_epoch };
     let request = requests::produce(topic, 0, -1, batch_of(world, b"first", Some(identity)));
     let response = connection.begin(PRODUCE_VERSION, &request, PRODUCE_TIMEOUT).await.ok()?;
     (requests::produced(&response)?.error_code == 0).then_some(())
@@ -247,7 +249,8 @@ fn frame_of(world: &ClientWorld, version: i16, request: &impl Request) -> Bytes 
 }
 
 /// Encodes a batch of one record, which is the first of `producer` if there is one.
-fn batch_of(world: &ClientWorld, value: &[u8], producer: Option<Identity>) -> Bytes {
-    let record = Fields { timestamp_ms: world.clock.read_ms(world.recorder.now_us()), key: b"", value };
+fn batch_of(world: &ClientWorld, value: &[u8], producer: Option<ProducerIdentity>) -> Bytes {
+    let record =
+        RecordContent { timestamp_ms: world.clock.read_ms(world.recorder.now_us()), key: b"", value };
     encode(&[record], producer.map(|identity| (identity, 0)), Compression::None, None)
 }

@@ -19,7 +19,7 @@ const WATCHING: Duration = Duration::from_secs(5);
 
 /// Passes one command at a time to the client, and its outcome back. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Terminal(Arc<Mutex<State>>);
+pub struct OperatorTerminal(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 enum State {
@@ -31,7 +31,7 @@ enum State {
     Ended(Outcome<()>),
 }
 
-impl Terminal {
+impl OperatorTerminal {
     pub fn submit(&self, invocation: Invocation, gives_up_after: Option<Duration>) {
         *self.0.lock() = State::Submitted(invocation, gives_up_after);
     }
@@ -72,7 +72,7 @@ impl Terminal {
     }
 }
 
-pub async fn operate(mut world: ClientWorld, bootstrap: String, terminal: Terminal, stop: Signal) {
+pub async fn operate(mut world: ClientWorld, bootstrap: String, terminal: OperatorTerminal, stop: Signal) {
     world.login = world.login.map(|_| access::administrator());
     terminal.abandon(&world.recorder);
     let session = world.recorder.new_session();

@@ -102,8 +102,8 @@ impl World {
         std::mem::take(&mut self.crash_points)
     }
 
-    /// Buries processes that ended themselves in this step, so that they are gone before the next one.
-    pub(super) fn bury(&mut self) {
+    /// Removes the processes that exited on their own in this step, so that they are gone before the next one.
+    pub(super) fn reap_ended_processes(&mut self) {
         let ended: Vec<u64> =
             self.nodes.iter().filter(|(_, node)| node.has_ended_itself()).map(|(id, _)| *id).collect();
         for id in ended {

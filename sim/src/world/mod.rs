@@ -169,7 +169,7 @@ impl World {
         std::panic::catch_unwind(run).map_err(|panic| Failure::Crash(panic_text(&*panic)))?;
         self.observe()?;
         self.wait_for_reads();
-        self.bury();
+        self.reap_ended_processes();
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl World {
         self.views.clear();
         for (id, node) in &mut self.nodes {
             if let Some(view) = node.look() {
-                self.copies.see(&view.image);
+                self.copies.observe(&view.image);
                 self.copies.note_life(*id, view.life);
                 self.views.insert(*id, view);
             }

@@ -38,23 +38,23 @@ pub enum NodeState {
 
 #[derive(Debug)]
 pub struct NodeHost {
-    shared: Arc<Shared>,
+    shared: Arc<ProcessState>,
     observer: Observer,
 }
 
 /// State shared by the world and the node's process.
 #[derive(Debug)]
-struct Shared {
+struct ProcessState {
     id: u64,
     machine: Machine,
     seed: Seed,
     trace: Trace,
-    current: Mutex<Current>,
+    current: Mutex<CurrentLife>,
 }
 
 /// The current life of a node.
 #[derive(Debug)]
-struct Current {
+struct CurrentLife {
     config: NodeConfig,
     /// Newest metadata version of the installed release, and of the one that the process runs.
     installed: u32,
@@ -98,7 +98,7 @@ impl NodeHost {
             connections: Connections::default(),
             bucket,
         };
-        let current = Current {
+        let current = CurrentLife {
             config,
             installed: MetadataVersion::LATEST.0,
             running: MetadataVersion::LATEST.0,
@@ -110,7 +110,7 @@ impl NodeHost {
             last: None,
             stop: None,
         };
-        let shared = Shared { id, machine, seed, trace, current: Mutex::new(current) };
+        let shared = ProcessState { id, machine, seed, trace, current: Mutex::new(current) };
         NodeHost { shared: Arc::new(shared), observer: Observer::default() }
     }
 
@@ -216,7 +216,7 @@ impl NodeHost {
     }
 }
 
-impl Shared {
+impl ProcessState {
     async fn live(self: Arc<Self>) {
         let (stop, stopped) = oneshot::channel();
         let (env, config, life, inspect) = {

@@ -73,7 +73,7 @@ struct World {
     /// All processes in the order of their start, dead ones too.
     processes: RefCell<Vec<Weak<process::State>>>,
     listeners: net::Listeners,
-    detours: net::Detours,
+    redirects: net::Redirects,
 }
 
 fn world() -> &'static World {
@@ -94,7 +94,7 @@ impl World {
             elapsed: Cell::default(),
             processes: RefCell::default(),
             listeners: Default::default(),
-            detours: Default::default(),
+            redirects: Default::default(),
         }
     }
 

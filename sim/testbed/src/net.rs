@@ -14,11 +14,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(crate) type Listeners = RefCell<BTreeMap<String, UnboundedSender<DuplexStream>>>;
-pub(crate) type Detours = RefCell<BTreeMap<String, String>>;
+pub(crate) type Redirects = RefCell<BTreeMap<String, String>>;
 
-/// Leads new connections to `address` to the listener at `destination`, as an outdated name does.
+/// Redirects new connections for `address` to the listener at `destination`, as an outdated DNS name does.
 pub fn lead_to(address: &str, destination: &str) {
-    world().detours.borrow_mut().insert(address.to_owned(), destination.to_owned());
+    world().redirects.borrow_mut().insert(address.to_owned(), destination.to_owned());
 }
 
 /// Listens until the listener is dropped. Fails with `AddrInUse` if the address has a listener.
@@ -36,9 +36,9 @@ pub fn listen(address: &str) -> io::Result<Listener> {
 pub fn connect(address: &str) -> io::Result<DuplexStream> {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     let listeners = world().listeners.borrow();
-    let detours = world().detours.borrow();
+    let redirects = world().redirects.borrow();
     listeners
-        .get(detours.get(address).map_or(address, String::as_str))
+        .get(redirects.get(address).map_or(address, String::as_str))
         .and_then(|listener| listener.send(far).ok())
         .ok_or(io::ErrorKind::ConnectionRefused)?;
     Ok(near)

@@ -118,16 +118,16 @@ impl WorkerHost for Workers {
     fn spawn(&self, worker: Box<dyn Worker>) -> Waker {
         let _context = self.runtime.enter();
         if worker.stack_bytes() > INLINE_STACK_BYTES {
-            return self.host.spawn(Box::new(OwnStack(worker)));
+            return self.host.spawn(Box::new(OwnStackWorker(worker)));
         }
         self.host.spawn(worker)
     }
 }
 
 /// A worker that runs on a stack of the size that it asks for, while the test's thread waits.
-struct OwnStack(Box<dyn Worker>);
+struct OwnStackWorker(Box<dyn Worker>);
 
-impl Worker for OwnStack {
+impl Worker for OwnStackWorker {
     fn name(&self) -> &'static str {
         self.0.name()
     }

@@ -1,6 +1,6 @@
-//! Blocking workers on simulated time: each is a task whose rounds take as long as its disk is slow. The work
-//! of a round is fixed when it begins, so later requests gather for the next round, as they would behind a
-//! real thread.
+//! Blocking workers on simulated time: each is a task that works in rounds, and the speed of its disk sets their
+//! duration. The work of a round is fixed when it begins, so later requests gather for the next round, as they would
+//! behind a real thread.
 
 use crate::life::Life;
 use parking_lot::Mutex;
@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 /// Speed of one disk, which faults change. Clones refer to the same disk.
 #[derive(Clone, Debug, Default)]
-pub struct DiskPace(Arc<Shared>);
+pub struct DiskPace(Arc<SharedPace>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedPace {
     /// Whether reads take time. Kept apart from `pace` because it is read all the time.
     reads_take_time: AtomicBool,
     pace: Mutex<Pace>,
@@ -127,9 +127,9 @@ impl DiskPace {
 
 /// The time until which a disk of limited bandwidth is busy with earlier reads.
 #[derive(Clone, Debug, Default)]
-struct Queue(Arc<Mutex<Option<Instant>>>);
+struct ReadQueue(Arc<Mutex<Option<Instant>>>);
 
-impl Queue {
+impl ReadQueue {
     fn wait(&self) -> Duration {
         self.0.lock().map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
     }
@@ -148,7 +148,7 @@ pub struct SimWorkers {
     life: Life,
     disk: SimDisk,
     pace: DiskPace,
-    queue: Queue,
+    queue: ReadQueue,
     seeds: Mutex<StdRng>,
     on_fatal: OnFatal,
 }
@@ -165,7 +165,7 @@ impl SimWorkers {
             life,
             disk,
             pace,
-            queue: Queue::default(),
+            queue: ReadQueue::default(),
             seeds: Mutex::new(StdRng::seed_from_u64(seed)),
             on_fatal,
         }

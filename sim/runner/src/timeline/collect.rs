@@ -7,7 +7,7 @@ use std::sync::Arc;
 use strandline_sim::faults::FaultKind;
 use strandline_sim::faults::links::FaultId;
 use strandline_sim::history::queues::QueueStep;
-use strandline_sim::history::transactions::Step;
+use strandline_sim::history::transactions::TransactionStep;
 use strandline_sim::history::{Event, EventKind, Outcome, Session, Tp};
 use strandline_sim::observe::{GroupView, ImageView, PartitionView, Role};
 use strandline_sim::watch::Watcher;
@@ -167,9 +167,9 @@ impl Watcher for Timeline {
                 _ => {}
             },
             EventKind::Transactional { step, .. } => match step {
-                Step::Write { .. } => bucket.sent += 1,
-                Step::Ended { outcome, .. } => bucket.ended(outcome),
-                Step::Read { records, .. } => records.iter().for_each(|_| bucket.read += 1),
+                TransactionStep::Write { .. } => bucket.sent += 1,
+                TransactionStep::Ended { outcome, .. } => bucket.ended(outcome),
+                TransactionStep::Read { records, .. } => records.iter().for_each(|_| bucket.read += 1),
                 _ => {}
             },
             _ => {}

@@ -3,9 +3,9 @@
 
 use super::targets::{name, running};
 use super::{Injector, unsynced};
-use crate::copies::survey;
+use crate::copies::scan;
 use crate::faults::FaultKind;
-use crate::faults::damage::{Change, FileDamage, Reach};
+use crate::faults::damage::{Corruption, DamageScope, FileDamage};
 use crate::observe::RaftView;
 use crate::seeds::Seed;
 use crate::world::World;
@@ -29,8 +29,8 @@ const PLACES: [&str; 6] = ["/data", "/data", "/data/logs", "/data/logs", "/data/
 const END_FILE_SHARE: f64 = 0.3;
 
 #[derive(Debug)]
-pub(super) struct Damage {
-    reach: Reach,
+pub(super) struct DamageState {
+    damage_scope: DamageScope,
     /// Earlier states of the victim's disk, oldest first, each with the number of wipes before it.
     snapshots: VecDeque<(u64, SimDisk)>,
     next_snapshot_us: u64,
@@ -47,17 +47,17 @@ pub(super) struct Damage {
     healed_us: u64,
 }
 
-impl Damage {
+impl DamageState {
     pub(super) fn heal(&mut self, now_us: u64) {
         (self.after_stop, self.healed_us) = (None, now_us);
     }
 }
 
 impl Injector {
-    /// Makes planned bit rot stand for all damage of this reach from now on.
-    pub fn allow_damage(&mut self, reach: Reach) {
-        self.damage = Some(Damage {
-            reach,
+    /// From now on, planned bit rot injects any kind of damage within this scope.
+    pub fn allow_damage(&mut self, damage_scope: DamageScope) {
+        self.damage = Some(DamageState {
+            damage_scope,
             snapshots: VecDeque::new(),
             next_snapshot_us: 0,
             after_stop: None,
@@ -79,7 +79,7 @@ impl Injector {
         let Some(damage) = &mut self.damage else { return };
         let node = world.node(self.victim);
         let now = world.now_us();
-        if damage.reach == Reach::OneNode && now >= damage.next_snapshot_us {
+        if damage.damage_scope == DamageScope::OneNode && now >= damage.next_snapshot_us {
             damage.next_snapshot_us = now + SNAPSHOT_EVERY_US;
             let disk = &node.machine().disk;
             damage.snapshots.push_back((disk.counters().wipes, disk.fork(now)));
@@ -137,15 +137,15 @@ impl Injector {
     }
 
     fn strike(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
-        match self.damage.as_ref()?.reach {
-            Reach::OneNode => self.damage_victim(world, rng),
-            Reach::DifferentRecords => self.damage_different_records(world, rng),
-            Reach::SameRecords => self.damage_same_records(world, rng),
+        match self.damage.as_ref()?.damage_scope {
+            DamageScope::OneNode => self.damage_victim(world, rng),
+            DamageScope::DifferentRecords => self.damage_different_records(world, rng),
+            DamageScope::SameRecords => self.damage_same_records(world, rng),
         }
     }
 
     fn damage_victim(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
-        let (id, Damage { snapshots, forgetful_life, .. }) = (self.victim, self.damage.as_mut()?);
+        let (id, DamageState { snapshots, forgetful_life, .. }) = (self.victim, self.damage.as_mut()?);
         let disk = disk_of(world, id);
         let is_down = !world.node(id).is_up();
         snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
@@ -183,7 +183,7 @@ impl Injector {
 
     /// Damages one log on each of its replicas.
     fn damage_different_records(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
-        let batches = survey::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), |_| true);
+        let batches = scan::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), |_| true);
         let (batch, path, _) = batches.choose(rng)?;
         let directory = path.parent()?.to_str()?;
         let mut replicas = world.copies().replicas(batch.log);
@@ -205,13 +205,13 @@ impl Injector {
     fn damage_same_records(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
         let is_plain = |log| world.copies().name(log).is_some_and(|tp| &*tp.topic == "events");
         let batch =
-            survey::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), is_plain).choose(rng)?.0;
+            scan::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), is_plain).choose(rng)?.0;
         let mut replicas = world.copies().replicas(batch.log);
         replicas.shuffle(rng);
         for id in replicas.into_iter().skip(rng.random_range(0..2)) {
-            let stored = survey::in_segments(&disk_of(world, id), |log| log == batch.log);
+            let stored = scan::in_segments(&disk_of(world, id), |log| log == batch.log);
             for (_, path, bytes) in stored.into_iter().filter(|(stored, ..)| *stored == batch) {
-                let change = Change::Flip { at: rng.random_range(bytes), bit: rng.random_range(0..8) };
+                let change = Corruption::Flip { at: rng.random_range(bytes), bit: rng.random_range(0..8) };
                 self.damage_file(world, id, &FileDamage { path, change });
             }
         }
@@ -221,9 +221,8 @@ impl Injector {
     /// Like [`Injector::damage_file`]. A node whose only replica loses a segment is killed first: it would go on writing
     /// to the deleted file, where the oracle cannot see the records.
     fn damage_visibly(&mut self, world: &mut World, id: u64, damage: &FileDamage) {
-        let is_alone =
-            survey::log_of(&damage.path).is_some_and(|log| world.copies().replicas(log).len() == 1);
-        if is_alone && damage.change == Change::Delete && world.node(id).is_up() {
+        let is_alone = scan::log_of(&damage.path).is_some_and(|log| world.copies().replicas(log).len() == 1);
+        if is_alone && damage.change == Corruption::Delete && world.node(id).is_up() {
             self.restart_now(world, id);
         }
         self.damage_file(world, id, damage);
@@ -247,20 +246,20 @@ fn may_lose_commits(voter: u64, reached: &RaftView, running: &BTreeMap<u64, Raft
 
 /// Flips a bit in the journal's copy of a batch that no other node has.
 fn journal_copy_of_only_replica(world: &World, disk: &SimDisk, rng: &mut StdRng) -> Option<FileDamage> {
-    let batches = survey::in_segments(disk, |log| world.copies().replicas(log).len() == 1);
+    let batches = scan::in_segments(disk, |log| world.copies().replicas(log).len() == 1);
     let (_, segment, place) = batches.choose(rng)?;
     let (segment, (path, _)) = (disk.peek(segment)?, disk.last_write(".journal")?);
     let batch = segment.get(place.clone())?;
     let start = disk.peek(&path)?.windows(batch.len()).position(|bytes| bytes == batch)?;
     let at = start + rng.random_range(0..batch.len());
-    Some(FileDamage { path, change: Change::Flip { at, bit: rng.random_range(0..8) } })
+    Some(FileDamage { path, change: Corruption::Flip { at, bit: rng.random_range(0..8) } })
 }
 
 /// Flips a bit in the magic of `journal/end`.
 fn damage_of_end_file(disk: &SimDisk, rng: &mut StdRng) -> Option<FileDamage> {
     let path = PathBuf::from("/data/journal/end");
     disk.peek(&path).filter(|content| !content.is_empty())?;
-    Some(FileDamage { path, change: Change::Flip { at: 0, bit: rng.random_range(0..8) } })
+    Some(FileDamage { path, change: Corruption::Flip { at: 0, bit: rng.random_range(0..8) } })
 }
 
 fn disk_of(world: &World, id: u64) -> SimDisk {

@@ -32,7 +32,7 @@ impl Injector {
         rng: &mut StdRng,
         until_us: u64,
     ) -> Option<String> {
-        let change = Change::draw(self, world, planned, rng)?;
+        let change = MembershipChange::draw(self, world, planned, rng)?;
         let (side, rest) = split(world, planned.target, rng)?;
         let cut = self.begin();
         self.cut_off(world, cut, &side, &rest, Direction::Both);
@@ -40,13 +40,13 @@ impl Injector {
         let sides = format!("{} | {}", side.join(" "), rest.join(" "));
         self.fault_log.record(world, cut, FaultKind::Partition, &sides);
         let details = match change {
-            Change::Replicas(tp, replicas) => {
+            MembershipChange::Replicas(tp, replicas) => {
                 let details = format!("{tp} to {replicas:?} while {sides}");
                 let command = self.commands.submit(AdminCommand::Reassign { tp, replicas });
                 self.moves.push(PendingReassignment { command, fault, details: details.clone(), until_us });
                 details
             }
-            Change::Nodes(id) => {
+            MembershipChange::Nodes(id) => {
                 let details = format!("node-{id} is replaced while {sides}");
                 self.operator.replace(id, fault, details.clone());
                 details
@@ -68,17 +68,22 @@ impl Injector {
     }
 }
 
-enum Change {
+enum MembershipChange {
     Replicas(Tp, Vec<u64>),
     Nodes(u64),
 }
 
-impl Change {
-    fn draw(injector: &Injector, world: &World, planned: &PlannedFault, rng: &mut StdRng) -> Option<Change> {
+impl MembershipChange {
+    fn draw(
+        injector: &Injector,
+        world: &World,
+        planned: &PlannedFault,
+        rng: &mut StdRng,
+    ) -> Option<MembershipChange> {
         let nodes = world.node_ids();
         // The removed node's replicas need another node meanwhile, and one replacement at a time is enough.
         if nodes.len() > 3 && injector.operator.node_being_readmitted().is_none() && rng.random_bool(0.3) {
-            return pick(world, planned.target, rng).map(Change::Nodes);
+            return pick(world, planned.target, rng).map(MembershipChange::Nodes);
         }
         let image = &world.views().values().max_by_key(|view| view.image.index)?.image;
         let partitions: Vec<_> = image.partitions.iter().collect();
@@ -93,7 +98,7 @@ impl Change {
             wanted.shuffle(rng);
             wanted.truncate(rng.random_range(2..=3));
             if wanted.len() >= 2 && !is_the_same(&wanted) {
-                return Some(Change::Replicas(tp.clone(), wanted));
+                return Some(MembershipChange::Replicas(tp.clone(), wanted));
             }
         }
         None

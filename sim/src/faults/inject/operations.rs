@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 
 /// A submitted operation. It counts as a fault once the cluster has accepted it.
 #[derive(Debug)]
-pub(super) struct Ordered {
+pub(super) struct PendingOperation {
     fault: FaultId,
     details: String,
     command: u64,
@@ -38,7 +38,7 @@ impl Injector {
         let (order, undo) = draw(world, planned, rng)?;
         let details = format!("{order:?}");
         let command = self.commands.submit(order);
-        let ordered = Ordered {
+        let operation = PendingOperation {
             fault,
             details: details.clone(),
             command,
@@ -47,7 +47,7 @@ impl Injector {
             undoing: None,
             until_us,
         };
-        self.ordered.push(ordered);
+        self.pending_operations.push(operation);
         Some(details)
     }
 
@@ -56,7 +56,7 @@ impl Injector {
         let now = world.now_us();
         let commands = &self.commands;
         let fault_log = &mut self.fault_log;
-        self.ordered.retain_mut(|one| {
+        self.pending_operations.retain_mut(|one| {
             let result = commands.result(one.command);
             if !one.counted && matches!(result, Some(Ok(()))) {
                 one.counted = true;
@@ -78,7 +78,7 @@ impl Injector {
 
     /// Lets all operations end now.
     pub(super) fn finish_operations(&mut self, world: &World) {
-        self.ordered.iter_mut().for_each(|one| one.until_us = one.until_us.min(world.now_us()));
+        self.pending_operations.iter_mut().for_each(|one| one.until_us = one.until_us.min(world.now_us()));
     }
 }
 

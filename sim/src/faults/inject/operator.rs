@@ -2,8 +2,9 @@
 //! must be replaced, lets it join again with an empty disk, and accepts the loss of records that have no good
 //! [copy](crate::copies).
 //!
-//! Damage gets no help while a good copy exists: a partition that stays without a leader is a bug, and I19 reports it.
-//! During the removal of a lost disk, topics allow unclean elections if only that disk had an eligible replica.
+//! The operator does not help with damage while a good copy exists. A partition that stays without a leader is a bug,
+//! and I19 reports it. During the removal of a lost disk, topics allow unclean elections if only that disk had an
+//! eligible replica.
 
 use super::Injector;
 use super::targets::name;
@@ -26,7 +27,7 @@ const SWITCHED_OFF_US: u64 = 3_000_000;
 pub(super) struct Operator {
     /// The node that is being removed and will join again.
     readmission: Option<Readmission>,
-    /// Time of the next look for lost records. `None` until all faults have ended.
+    /// Time of the next check for lost records. `None` until all faults have ended.
     next_look_us: Option<u64>,
     /// The last command that accepts a loss.
     accepting: Option<u64>,
@@ -44,8 +45,6 @@ struct Readmission {
     given_up: BTreeSet<String>,
     /// Set if the node is removed while it runs and gets an empty disk afterwards.
     replaced: Option<Replacement>,
-    /// The command is `replace-node`, and the node keeps its configuration.
-    in_place: bool,
 }
 
 #[derive(Debug)]
@@ -59,20 +58,8 @@ struct Replacement {
 impl Operator {
     /// Schedules the return of a node whose disk was wiped.
     pub(super) fn bring_back(&mut self, node: u64) {
-        self.readmission = Some(Readmission {
-            node,
-            command: None,
-            tries: 0,
-            given_up: BTreeSet::new(),
-            replaced: None,
-            in_place: false,
-        });
-    }
-
-    /// Like [`Operator::bring_back`], with `replace-node`, which needs no spare node.
-    pub(super) fn bring_back_in_place(&mut self, node: u64) {
-        self.bring_back(node);
-        self.readmission.as_mut().expect("it was just put there").in_place = true;
+        self.readmission =
+            Some(Readmission { node, command: None, tries: 0, given_up: BTreeSet::new(), replaced: None });
     }
 
     /// Schedules the replacement of a node that may be running: removal, then return with an empty disk.
@@ -126,19 +113,21 @@ impl Operator {
         for tp in leaderless_after_loss(world) {
             self.accepting = Some(commands.submit_urgent(AdminCommand::ElectUnclean { tp }));
         }
-        for (tp, _) in world.copies().lost().into_iter().filter(|(tp, lost)| has_hole(world, tp, lost)) {
+        for (tp, _) in
+            world.copies().lost().into_iter().filter(|(tp, lost)| has_unfilled_loss(world, tp, lost))
+        {
             self.accepting = Some(commands.submit_urgent(AdminCommand::AcceptLoss { tp }));
         }
     }
 }
 
 /// Whether the leader's log has one of the `lost` offsets, and no filler for it yet.
-fn has_hole(world: &World, tp: &Tp, lost: &BTreeSet<i64>) -> bool {
+fn has_unfilled_loss(world: &World, tp: &Tp, lost: &BTreeSet<i64>) -> bool {
     let replicas = world.views().iter().filter_map(|(id, view)| Some((*id, view.replicas.get(tp)?)));
     replicas
         .filter(|(_, replica)| matches!(replica.role, Role::Leader { .. }))
         .flat_map(|(id, leader)| world.copies().missing(&[id], tp, leader.log_start..leader.log_end))
-        .any(|hole| lost.range(hole).next().is_some())
+        .any(|offsets| lost.range(offsets).next().is_some())
 }
 
 /// Partitions whose only remaining member waits for the `lost` disk. The controller cannot know that it will not return.
@@ -176,9 +165,6 @@ impl Injector {
         let Some(back) = &mut self.operator.readmission else { return };
         let node = back.node;
         match back.command {
-            None if back.in_place => {
-                back.command = Some(self.commands.submit_urgent(AdminCommand::ReplaceLostNode { node }));
-            }
             None => back.command = Some(self.commands.submit_urgent(AdminCommand::RemoveNode { node })),
             Some(command) => match self.commands.result(command) {
                 None => {}
@@ -207,10 +193,7 @@ impl Injector {
                         );
                     }
                     let others: Vec<u64> = world.node_ids().into_iter().filter(|id| *id != node).collect();
-                    match back.in_place {
-                        true => world.start(node),
-                        false => start_joining(world, node, &others),
-                    }
+                    start_joining(world, node, &others);
                     for topic in &back.given_up {
                         self.commands.submit_urgent(unclean_elections(topic, false));
                     }

@@ -100,12 +100,6 @@ impl Injector {
         self.operator.bring_back(id);
     }
 
-    /// Runs `replace-node` for a dead node with an empty disk, then starts it with its configuration as it is.
-    pub fn replace_lost_node(&mut self, id: u64) {
-        self.restarts.remove(&id);
-        self.operator.bring_back_in_place(id);
-    }
-
     /// Lets a dead, removed node with an empty disk ask these members to join.
     pub fn join_anew(&mut self, world: &mut World, id: u64, members: &[u64]) {
         self.restarts.remove(&id);

@@ -17,7 +17,7 @@ mod agreed;
 mod tests;
 
 use super::{Check, Invariant, Observation, named};
-use crate::history::registry::{Entry, Import, Lookup, Reply, Request, Subject, TinySchema};
+use crate::history::registry::{Entry, Import, Lookup, RegistryResponse, Request, Subject, TinySchema};
 use crate::history::{Event, EventKind, Outcome};
 use crate::observe::RegistryView;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,22 +104,22 @@ impl Schemas {
         self.open.insert(call, (request.clone(), self.registered.len()));
     }
 
-    fn answered(&mut self, call: u64, outcome: &Outcome<Reply>) -> Check {
+    fn check_response(&mut self, call: u64, outcome: &Outcome<RegistryResponse>) -> Check {
         let Some((request, registered_before)) = self.open.remove(&call) else { return Ok(()) };
-        let reply = match outcome {
-            Outcome::Acknowledged(reply) => reply,
+        let response = match outcome {
+            Outcome::Acknowledged(response) => response,
             Outcome::Failed(_) => {
                 self.deletions.remove(&call);
                 return Ok(());
             }
             Outcome::Unknown(_) => return Ok(()),
         };
-        if let Reply::Registered(entry) | Reply::Found(entry) = reply {
+        if let RegistryResponse::Registered(entry) | RegistryResponse::Found(entry) = response {
             let place = || format!("in the answer to request {call}");
             self.means((entry.subject.context.clone(), entry.id), entry.schema, &place)?;
         }
-        match (&request, reply) {
-            (Request::Register { subject, schema, import }, Reply::Registered(entry)) => {
+        match (&request, response) {
+            (Request::Register { subject, schema, import }, RegistryResponse::Registered(entry)) => {
                 let is_as_imported =
                     import.is_none_or(|import| (import.id, import.version) == (entry.id, entry.version));
                 if entry.subject != *subject || entry.schema != Some(*schema) || !is_as_imported {
@@ -127,16 +127,16 @@ impl Schemas {
                 }
                 self.registered.push((call, entry.clone()));
             }
-            (Request::Delete { .. }, Reply::Deleted(versions)) => {
+            (Request::Delete { .. }, RegistryResponse::Deleted(versions)) => {
                 self.deletions.entry(call).and_modify(|deletion| deletion.versions = Some(versions.clone()));
             }
             (Request::Read { subject, by }, _) => {
                 let mut earlier = self.registered[..registered_before].iter();
                 if let Some((other, missed)) =
-                    earlier.find(|(_, entry)| self.misses(subject, *by, reply, entry))
+                    earlier.find(|(_, entry)| self.misses(subject, *by, response, entry))
                 {
                     return violated(format!(
-                        "request {call}, {request:?}, was answered with {reply:?}; but request {other} had registered \
+                        "request {call}, {request:?}, was answered with {response:?}; but request {other} had registered \
                          {missed:?} before, and nobody has deleted it"
                     ));
                 }
@@ -146,9 +146,9 @@ impl Schemas {
         Ok(())
     }
 
-    /// Rule 2: whether the reply to a read contradicts a registration that was acknowledged before the read began.
-    fn misses(&self, subject: &Subject, by: Lookup, reply: &Reply, registered: &Entry) -> bool {
-        let found = if let Reply::Found(entry) = reply { Some(entry) } else { None };
+    /// Rule 2: whether the response to a read contradicts a registration that was acknowledged before the read began.
+    fn misses(&self, subject: &Subject, by: Lookup, response: &RegistryResponse, registered: &Entry) -> bool {
+        let found = if let RegistryResponse::Found(entry) = response { Some(entry) } else { None };
         let in_subject = found.filter(|found| found.subject == *subject);
         let is_same_subject = registered.subject == *subject;
         let (is_meant, is_found) = match by {
@@ -184,7 +184,7 @@ impl Invariant for Schemas {
     fn event(&mut self, event: &Event) -> Check {
         match &event.kind {
             EventKind::RegistryRequest { call, request, .. } => self.begun(*call, request),
-            EventKind::RegistryAnswer { call, outcome, .. } => return self.answered(*call, outcome),
+            EventKind::RegistryAnswer { call, outcome, .. } => return self.check_response(*call, outcome),
             _ => {}
         }
         Ok(())

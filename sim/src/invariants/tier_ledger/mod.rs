@@ -1,4 +1,4 @@
-//! The knowledge about tiered storage: every object that the bucket has had, and which of them are agreed.
+//! The oracle's state of tiered storage: every object that was ever in the bucket, and which of them are agreed.
 //!
 //! The faults of the bucket change what nodes get from it, or lose a new object. Of an object's header the
 //! oracle reads only the size, at byte 12.
@@ -112,7 +112,7 @@ pub struct TierLedger {
 }
 
 impl TierLedger {
-    /// Takes in the writes of a step, and the newest metadata if it has changed.
+    /// Records the writes of a step, and the newest metadata if it has changed.
     pub(super) fn observe(&mut self, newer: Option<&ImageView>) {
         let Some(bucket) = &self.bucket else { return };
         self.dir = self.dir.take().or_else(|| newer?.bucket_dir().map(str::to_owned));

@@ -8,10 +8,10 @@ use crate::invariants::i06_exactly_once::ExactlyOnce;
 use crate::invariants::i08_candidates::Candidates;
 use crate::invariants::i49_two_tiers::TwoTiers;
 use crate::invariants::i50_objects::Objects;
-use crate::invariants::i51_remote_answers::RemoteAnswers;
+use crate::invariants::i51_remote_responses::RemoteResponses;
 use crate::invariants::i52_restorable::Restorable;
 use crate::invariants::i53_tier_bounds::drained;
-use crate::invariants::ledger::Shared;
+use crate::invariants::ledger::SharedLedger;
 use crate::invariants::testkit::{READER, TestBench, assert_violation, tp};
 use crate::invariants::{Check, Invariant};
 use crate::observe::{RemoteView, Role};
@@ -47,7 +47,7 @@ fn agree(bench: &mut TestBench, offsets: Range<i64>) -> Check {
     bench.step()
 }
 
-fn tiered<I: Invariant + 'static>(make: fn(Shared) -> I) -> (TestBench, SimBucket) {
+fn tiered<I: Invariant + 'static>(make: fn(SharedLedger) -> I) -> (TestBench, SimBucket) {
     let mut bench = TestBench::new(|ledger| Box::new(make(ledger)));
     let bucket = SimBucket::default();
     bench.ledger.borrow_mut().tiers.bucket = Some(bucket.clone());
@@ -151,8 +151,8 @@ fn an_object_stays_unchanged_until_the_log_start_has_passed_it() {
 }
 
 #[test]
-fn answers_cover_both_tiers() {
-    let (mut bench, bucket) = tiered(RemoteAnswers);
+fn responses_cover_both_tiers() {
+    let (mut bench, bucket) = tiered(RemoteResponses);
     bench.end_read(READER, false, 0).unwrap();
     assert_violation(bench.end_read(READER, false, 4), "the agreed log start is 0");
     let mut probed = |probe| bench.record(EventKind::Probed { session: READER, tp: tp(), probe });
@@ -194,7 +194,7 @@ fn a_restore_must_get_the_agreed_batches_from_the_replacements_of_a_lost_object(
 
 #[test]
 fn an_unclean_election_excuses_only_the_lookups_of_records_that_it_may_have_lost() {
-    let (mut bench, _) = tiered(RemoteAnswers);
+    let (mut bench, _) = tiered(RemoteResponses);
     bench.elect_uncleanly(6, 8);
     for (offset, is_excused) in [(5, false), (7, true), (9, false)] {
         let probe = Probe::ByTime { read: Stamp { offset, timestamp_ms: 9 }, found: None };
@@ -215,7 +215,7 @@ fn the_backlog_and_expired_objects_must_go() {
 
 #[test]
 fn an_unclean_election_excuses_only_the_final_errors_about_doubtful_offsets() {
-    let (mut bench, _) = tiered(RemoteAnswers);
+    let (mut bench, _) = tiered(RemoteResponses);
     bench.elect_uncleanly(6, 8);
     for (position, is_excused) in [(None, false), (Some(5), false), (Some(7), true), (Some(9), false)] {
         let probe = Probe::Refused { position, why: String::new() };

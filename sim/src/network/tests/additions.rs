@@ -79,14 +79,14 @@ fn the_last_write_arrives_before_the_reset_of_a_socket_with_unread_data() {
 }
 
 #[test]
-fn data_for_a_closed_socket_is_answered_with_a_reset() {
+fn data_for_a_closed_socket_gets_a_reset() {
     let mut rig = Rig::new(1);
     let (mut a, b) = rig.connect(&rig.listen());
     drop(b);
     write(&mut a, "too late");
     rig.run_for(5);
     assert_eq!(read(&mut a), "<end>");
-    let written = tokio::io::AsyncWriteExt::write(&mut a.writing, b"more").now_or_never().unwrap();
+    let written = tokio::io::AsyncWriteExt::write(&mut a.write_half, b"more").now_or_never().unwrap();
     assert_eq!(written.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
@@ -193,7 +193,7 @@ fn the_sockets_of_an_earlier_network_do_not_touch_the_next_one() {
     let (old_a, old_b) = earlier.connect(&listener);
     let mut rig = Rig::new(1);
     let (mut a, mut b) = rig.connect(&rig.listen());
-    drop((earlier, listener, old_a, old_b.writing, old_b.reading));
+    drop((earlier, listener, old_a, old_b.write_half, old_b.read_half));
     write(&mut a, "untouched");
     rig.run_for(5);
     assert_eq!(read(&mut b), "untouched");

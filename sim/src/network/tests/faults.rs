@@ -13,7 +13,7 @@ fn a_large_write_can_arrive_in_part() {
     rig.network.set_link("a", "b", MS, 500 * MS, 0.0);
     assert_eq!(offer(&mut a, &[b'x'; 60_000]), 60_000);
     let mut buffer = vec![0; 60_000];
-    let first = rig.wait(b.reading.read(&mut buffer)).unwrap().unwrap();
+    let first = rig.wait(b.read_half.read(&mut buffer)).unwrap().unwrap();
     rig.network.cut("a", "b");
     rig.run_for(1000);
     assert!(first < 60_000 && read(&mut b).is_empty(), "{first}");
@@ -34,11 +34,11 @@ fn a_kernel_accepts_connections_and_data_that_its_process_does_not_take() {
 fn dropping_the_writing_half_ends_only_its_direction() {
     let mut rig = Rig::new(1);
     let (mut a, mut b) = rig.connect(&rig.listen());
-    drop(a.writing);
+    drop(a.write_half);
     write(&mut b, "x");
     rig.run_for(5);
     assert_eq!(read(&mut b), "<end>");
-    assert_eq!(a.reading.read_u8().now_or_never().unwrap().unwrap(), b'x');
+    assert_eq!(a.read_half.read_u8().now_or_never().unwrap().unwrap(), b'x');
 }
 
 #[test]

@@ -69,7 +69,7 @@ async fn serve(interface: Interface, log: Log) {
         tokio::task::spawn_local(async move {
             let mut line = [0; 1];
             loop {
-                match stream.reading.read(&mut line).await {
+                match stream.read_half.read(&mut line).await {
                     Ok(0) => return log.note("end"),
                     Ok(_) => log.note(char::from(line[0])),
                     Err(error) => return log.note(error.kind().to_string()),
@@ -82,7 +82,7 @@ async fn serve(interface: Interface, log: Log) {
 async fn talk(interface: Interface) {
     let mut stream = interface.connect("b:1").await.unwrap();
     for letter in b'a'..=b'z' {
-        stream.writing.write_all(&[letter]).await.unwrap();
+        stream.write_half.write_all(&[letter]).await.unwrap();
         tokio::time::sleep(10 * MS).await;
     }
 }
@@ -201,10 +201,10 @@ fn a_writer_learns_that_its_reader_is_gone() {
             let mut stream = a.connect("b:1").await.unwrap();
             // Data that the reader finds at its close would turn the end into a reset.
             tokio::time::sleep(MS).await;
-            while let Ok(()) = stream.writing.write_all(b"x").await {
+            while let Ok(()) = stream.write_half.write_all(b"x").await {
                 tokio::time::sleep(MS).await;
             }
-            log.note(stream.reading.read(&mut [0]).await.unwrap().to_string());
+            log.note(stream.read_half.read(&mut [0]).await.unwrap().to_string());
         }) as futures::future::LocalBoxFuture<'static, ()>
     };
     hosts.add("b", Rc::new(accept));

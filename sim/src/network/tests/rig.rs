@@ -74,7 +74,7 @@ impl Rig {
         while arrived.len() < bytes.len() && self.now_us < until_us {
             written += offer(from, &bytes[written..]);
             self.run_for(1);
-            let count = to.reading.read(&mut buffer).now_or_never().map_or(0, Result::unwrap);
+            let count = to.read_half.read(&mut buffer).now_or_never().map_or(0, Result::unwrap);
             arrived.extend(&buffer[..count]);
         }
         arrived
@@ -94,7 +94,7 @@ impl Rig {
 
 /// Writes as much as fits, and returns how much that was.
 pub fn offer(stream: &mut Stream, bytes: &[u8]) -> usize {
-    stream.writing.write(bytes).now_or_never().map_or(0, Result::unwrap)
+    stream.write_half.write(bytes).now_or_never().map_or(0, Result::unwrap)
 }
 
 pub fn write(stream: &mut Stream, text: &str) {
@@ -106,7 +106,7 @@ pub fn read(stream: &mut Stream) -> String {
     let mut text = String::new();
     let mut buffer = [0; 1024];
     loop {
-        match stream.reading.read(&mut buffer).now_or_never() {
+        match stream.read_half.read(&mut buffer).now_or_never() {
             None => return text,
             Some(Ok(0)) => return text + "<end>",
             Some(Ok(count)) => text += str::from_utf8(&buffer[..count]).unwrap(),

@@ -5,8 +5,8 @@
 //! with Kafka's requests; the SDK repeats its own.
 
 use super::directory::{GuestChange, password};
-use super::{Common, GUEST, administrator, ordinary_client};
-use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Right, Session};
+use super::{ClientSettings, GUEST, administrator, ordinary_client};
+use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Permission, Session};
 use crate::seeds::Seed;
 use crate::workload::kafka::open;
 use crate::workload::{Signal, outcome_of};
@@ -118,14 +118,14 @@ impl KafkaAdmin {
 }
 
 /// The rule as Kafka's request has it. A guest's number decides how its rules name the topic.
-fn guest_rule(user: &str, topic: &str, AccessRule { right, allows }: AccessRule) -> AclCreation {
+fn guest_rule(user: &str, topic: &str, AccessRule { right: permission, allows }: AccessRule) -> AclCreation {
     let number: usize = user.strip_prefix(GUEST).and_then(|number| number.parse().ok()).unwrap_or(0);
     let (name, pattern) = match number % 3 {
         0 => ("*", LITERAL),
         1 => (topic, LITERAL),
         _ => (&topic[..2], PREFIXED),
     };
-    let operation = if right == Right::Read { READ } else { WRITE };
+    let operation = if permission == Permission::Read { READ } else { WRITE };
     rule(user, TOPIC, pattern, name, operation, if allows { ALLOW } else { DENY })
 }
 
@@ -136,10 +136,10 @@ pub async fn add_fixed_users(world: ClientWorld, kafka_bootstrap: &str, transact
         until_done(&world, async || admin.set_password(&login).await).await;
     }
     let user = ordinary_client().user;
-    // A gateway with its own login asks the cluster about the rights of its callers.
-    let rights = [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)];
+    // A gateway with its own login asks the cluster about the permissions of its callers.
+    let permissions = [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)];
     for (resource, name, operation) in
-        rights.into_iter().chain(transactions.then_some((TRANSACTIONAL_ID, "*", ALL)))
+        permissions.into_iter().chain(transactions.then_some((TRANSACTIONAL_ID, "*", ALL)))
     {
         let rule = rule(&user, resource, LITERAL, name, operation, ALLOW);
         until_done(&world, async || admin.add_rule(rule.clone()).await).await;
@@ -157,8 +157,8 @@ async fn until_done(world: &ClientWorld, mut change: impl AsyncFnMut() -> Outcom
     }
 }
 
-pub async fn administer(world: ClientWorld, common: Common, stop: Signal) {
-    let Common { bootstrap, topic, directory, pause } = common;
+pub async fn administer(world: ClientWorld, client_settings: ClientSettings, stop: Signal) {
+    let ClientSettings { bootstrap, topic, directory, pause } = client_settings;
     let mut rng = world.seed.fork("administrator").rng();
     let session = world.recorder.new_session();
     let sdk = world.logged_in_as(administrator()).sdk(&bootstrap.grpc).build();
@@ -210,7 +210,7 @@ pub async fn change_guest(
     outcome
 }
 
-/// Lists all guests and their rules. Returns `false` if the cluster does not answer.
+/// Lists all guests and their rules. Returns `false` if the cluster does not respond.
 async fn list(world: &ClientWorld, session: Session, sdk: &Client) -> bool {
     let asked_us = world.recorder.now_us();
     let admin = sdk.admin();
@@ -236,10 +236,10 @@ async fn list(world: &ClientWorld, session: Session, sdk: &Client) -> bool {
 
 fn of_guest(rule: &AclRule) -> Option<(std::sync::Arc<str>, AccessRule)> {
     let user = rule.principal.strip_prefix("User:").filter(|user| user.starts_with(GUEST))?;
-    let right = match (rule.resource, rule.operation) {
-        (AclResource::Topic, AclOperation::Read) => Right::Read,
-        (AclResource::Topic, AclOperation::Write) => Right::Write,
+    let permission = match (rule.resource, rule.operation) {
+        (AclResource::Topic, AclOperation::Read) => Permission::Read,
+        (AclResource::Topic, AclOperation::Write) => Permission::Write,
         _ => return None,
     };
-    Some((user.into(), AccessRule { right, allows: rule.allow }))
+    Some((user.into(), AccessRule { right: permission, allows: rule.allow }))
 }

@@ -1,7 +1,7 @@
 //! The administrator's record of the guests, which visitors share without the network.
 
 use super::GUEST;
-use crate::history::{AccessRule, AccessSetting, Outcome, Right};
+use crate::history::{AccessRule, AccessSetting, Outcome, Permission};
 use crate::world::Login;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 /// Number of newest guests as which visitors act.
 const RECENT: usize = 4;
 const RULES: [AccessRule; 4] = [
-    AccessRule { right: Right::Read, allows: true },
-    AccessRule { right: Right::Write, allows: true },
-    AccessRule { right: Right::Read, allows: false },
-    AccessRule { right: Right::Write, allows: false },
+    AccessRule { right: Permission::Read, allows: true },
+    AccessRule { right: Permission::Write, allows: true },
+    AccessRule { right: Permission::Read, allows: false },
+    AccessRule { right: Permission::Write, allows: false },
 ];
 
 /// Clones share the same directory.
@@ -35,7 +35,7 @@ struct Guest {
 }
 
 impl Guest {
-    /// Adds or removes a rule. Most of the time a guest has its rights, so that requests are served.
+    /// Adds or removes a rule. Most of the time a guest has its permissions, so that requests are served.
     fn next_rule(&self, rng: &mut StdRng) -> AccessSetting {
         let denying = self.rules.iter().find(|rule| !rule.allows);
         let missing = RULES.iter().find(|rule| rule.allows && !self.rules.contains(rule));
@@ -110,8 +110,8 @@ impl Directory {
     pub fn pick(&self, rng: &mut StdRng) -> Option<(Login, u32)> {
         let guests = self.0.lock();
         let recent = guests.iter().rev().filter(|guest| guest.password > 0).take(RECENT).collect::<Vec<_>>();
-        let has_right = |guest: &&&Guest| guest.rules.iter().any(|rule| rule.allows);
-        let served = recent.iter().find(has_right).filter(|_| rng.random_bool(0.6));
+        let has_permission = |guest: &&&Guest| guest.rules.iter().any(|rule| rule.allows);
+        let served = recent.iter().find(has_permission).filter(|_| rng.random_bool(0.6));
         let guest = served.or_else(|| recent.choose(rng))?;
         let number = if rng.random_bool(0.9) { guest.password } else { rng.random_range(1..=guest.password) };
         Some((Login { user: guest.name.clone(), password: password(&guest.name, number) }, number))

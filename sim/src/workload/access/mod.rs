@@ -5,7 +5,7 @@
 //!         └───────────────────► directory of guests ─────────────────────────────────────────┘
 //! ```
 //!
-//! In such a run every client logs in. The ordinary clients are one user with fixed rights. The *guests* are
+//! In such a run every client logs in. The ordinary clients are one user with fixed permissions. The *guests* are
 //! users that an administrator creates, changes and removes during the run. Visitors act as guests, sometimes
 //! with an old password or as a removed user, and record which requests were served.
 
@@ -69,16 +69,17 @@ impl AccessPlan {
         config.listen_kafka = Some(HostPort::new("0.0.0.0", crate::world::KAFKA_PORT));
     }
 
-    /// All clients by host name: the administrator, then the visitors. Guests get rights on `topic`.
+    /// All clients by host name: the administrator, then the visitors. Guests get permissions on `topic`.
     pub fn clients(&self, bootstrap: Addresses, topic: &str) -> Vec<(String, AccessClient)> {
         let mut rng = self.seed.fork("clients").rng();
         let mut pause = |range| Duration::from_millis(rng.random_range(range));
         let directory = Directory::default();
-        let common = Common { bootstrap, topic: topic.into(), directory, pause: pause(300..1_200) };
-        let administrator = AccessClient::Administrator(common.clone());
+        let client_settings =
+            ClientSettings { bootstrap, topic: topic.into(), directory, pause: pause(300..1_200) };
+        let administrator = AccessClient::Administrator(client_settings.clone());
         let visitors = (0..VISITORS).map(|number| {
-            let common = Common { pause: pause(100..600), ..common.clone() };
-            (format!("{NAME}visitor-{number}"), AccessClient::Visitor(common))
+            let client_settings = ClientSettings { pause: pause(100..600), ..client_settings.clone() };
+            (format!("{NAME}visitor-{number}"), AccessClient::Visitor(client_settings))
         });
         std::iter::once((format!("{NAME}administrator"), administrator)).chain(visitors).collect()
     }
@@ -92,7 +93,7 @@ pub struct Addresses {
 }
 
 #[derive(Clone, Debug)]
-pub struct Common {
+pub struct ClientSettings {
     bootstrap: Addresses,
     topic: Arc<str>,
     directory: Directory,
@@ -102,18 +103,20 @@ pub struct Common {
 
 #[derive(Clone, Debug)]
 pub enum AccessClient {
-    Administrator(Common),
-    Visitor(Common),
+    Administrator(ClientSettings),
+    Visitor(ClientSettings),
 }
 
 impl AccessClient {
     /// Code that its process runs.
     pub fn software(self, stop: Signal) -> ClientSoftware {
         software(async move |world| match self.clone() {
-            AccessClient::Administrator(common) => {
-                administrator::administer(world, common, stop.clone()).await
+            AccessClient::Administrator(client_settings) => {
+                administrator::administer(world, client_settings, stop.clone()).await
             }
-            AccessClient::Visitor(common) => visitor::visit(world, common, stop.clone()).await,
+            AccessClient::Visitor(client_settings) => {
+                visitor::visit(world, client_settings, stop.clone()).await
+            }
         })
     }
 }

@@ -1,11 +1,11 @@
-//! A client that writes just before and after a guest loses that right, or its password. The administrator and the
-//! visitors seldom draw this order.
+//! A client that writes just before and after a guest loses the permission to write, or its password. The administrator
+//! and the visitors seldom draw this order.
 
 use super::administrator::{KafkaAdmin, change_guest};
 use super::directory::{GuestChange, password};
 use super::visitor::{Guest, Visitor};
 use super::{Addresses, GUEST, administrator};
-use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Right};
+use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Permission};
 use crate::workload::Signal;
 use crate::world::{ClientWorld, Login};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ pub async fn revoke(world: ClientWorld, bootstrap: Addresses, topic: Arc<str>, d
     let sdk = sdk.expect("the options are usable");
     let mut kafka = KafkaAdmin::new(&world, &bootstrap.kafka);
     let mut visitor = Visitor::new(world.clone(), bootstrap, topic.clone());
-    let may_write = |exists| AccessSetting::Rule(AccessRule { right: Right::Write, allows: true }, exists);
+    let may_write =
+        |exists| AccessSetting::Rule(AccessRule { right: Permission::Write, allows: true }, exists);
     let new_password = |number| AccessSetting::Password(Some(number));
     for setting in [new_password(1), may_write(true), may_write(false), may_write(true), new_password(2)] {
         let change = GuestChange { user: user.clone(), settings: vec![setting] };
@@ -34,7 +35,7 @@ pub async fn revoke(world: ClientWorld, bootstrap: Addresses, topic: Arc<str>, d
             return;
         }
         tokio::time::sleep(SPREAD).await;
-        visitor.ask_sdk(guest.clone(), Right::Write).await;
+        visitor.ask_sdk(guest.clone(), Permission::Write).await;
     }
     visitor.leave().await;
     world.recorder.record(&world.name, EventKind::Gone { session });

@@ -1,10 +1,10 @@
 //! A client that acts as different guests and records which requests are served.
 //!
-//! It keeps its connections and streams while the rights of their users change, because a node must not
-//! continue with rights that it checked earlier.
+//! It keeps its connections and streams while the permissions of their users change, because a node must not
+//! continue with permissions that it checked earlier.
 
-use super::{Addresses, Common};
-use crate::history::{Acks, Admission, EventKind, Outcome, Right, Session, Tp};
+use super::{Addresses, ClientSettings};
+use crate::history::{AccessDecision, Acks, EventKind, Outcome, Permission, Session, Tp};
 use crate::workload::kafka::open;
 use crate::workload::produce::value_of;
 use crate::workload::{Signal, outcome_of};
@@ -63,17 +63,17 @@ pub struct Visitor {
     kafka: Option<KafkaClient>,
 }
 
-pub async fn visit(world: ClientWorld, common: Common, stop: Signal) {
-    let Common { bootstrap, topic, directory, pause } = common;
+pub async fn visit(world: ClientWorld, client_settings: ClientSettings, stop: Signal) {
+    let ClientSettings { bootstrap, topic, directory, pause } = client_settings;
     let mut visitor = Visitor::new(world, bootstrap, topic);
     while !stop.is_set() {
         tokio::time::sleep(pause.mul_f64(visitor.rng.random_range(0.0..2.0))).await;
         let Some((login, password)) = directory.pick(&mut visitor.rng) else { continue };
         let guest = Guest { login, password };
-        let right = if visitor.rng.random_bool(0.5) { Right::Read } else { Right::Write };
+        let permission = if visitor.rng.random_bool(0.5) { Permission::Read } else { Permission::Write };
         match visitor.rng.random_bool(0.5) {
-            true => visitor.ask_sdk(guest, right).await,
-            false => visitor.ask_kafka(guest, right).await,
+            true => visitor.ask_sdk(guest, permission).await,
+            false => visitor.ask_kafka(guest, permission).await,
         }
     }
     visitor.leave().await;
@@ -107,43 +107,43 @@ impl Visitor {
     }
 
     /// Records the start of a request and returns its number.
-    fn request(&self, guest: &Guest, right: Right) -> u64 {
+    fn request(&self, guest: &Guest, permission: Permission) -> u64 {
         let session = self.session;
         let request = self.world.recorder.new_call();
         let user = guest.login.user.clone();
         let password = guest.password;
-        self.record(EventKind::AccessRequest { session, request, user, password, right });
+        self.record(EventKind::AccessRequest { session, request, user, password, right: permission });
         request
     }
 
-    fn answer(&self, request: u64, response: Admission) {
-        self.record(EventKind::AccessAnswer { session: self.session, request, response });
+    fn record_response(&self, request: u64, response: AccessDecision) {
+        self.record(EventKind::AccessAnswer { session: self.session, request, answer: response });
     }
 
-    pub async fn ask_sdk(&mut self, guest: Guest, right: Right) {
+    pub async fn ask_sdk(&mut self, guest: Guest, permission: Permission) {
         let known = self.sdk.iter().position(|known| known.guest == guest);
         let known = known.and_then(|known| self.sdk.remove(known));
         let is_reused = known.is_some();
         let mut sdk = known.unwrap_or_else(|| self.sdk_client(guest));
-        let request = self.request(&sdk.guest, right);
-        let mut response = self.read_or_write(&mut sdk, right).await;
-        if is_reused && matches!(response, Admission::LoginRefused(_) | Admission::Denied(_)) {
+        let request = self.request(&sdk.guest, permission);
+        let mut response = self.read_or_write(&mut sdk, permission).await;
+        if is_reused && matches!(response, AccessDecision::LoginRefused(_) | AccessDecision::Denied(_)) {
             // A client reports refusals that it got between two requests with the next one. Only that of a
             // new client is certainly the response to this request.
             sdk = self.sdk_client(sdk.guest);
-            response = self.read_or_write(&mut sdk, right).await;
+            response = self.read_or_write(&mut sdk, permission).await;
         }
-        self.answer(request, response);
+        self.record_response(request, response);
         self.sdk.push_back(sdk);
         if self.sdk.len() > SDK_CLIENTS {
             self.sdk.pop_front();
         }
     }
 
-    async fn read_or_write(&self, sdk: &mut SdkClient, right: Right) -> Admission {
-        match right {
-            Right::Read => self.read(sdk).await,
-            Right::Write => self.write(sdk).await,
+    async fn read_or_write(&self, sdk: &mut SdkClient, permission: Permission) -> AccessDecision {
+        match permission {
+            Permission::Read => self.read(sdk).await,
+            Permission::Write => self.write(sdk).await,
         }
     }
 
@@ -154,7 +154,7 @@ impl Visitor {
         SdkClient { guest, producer: producer.expect("the options are usable"), consumer: None, client }
     }
 
-    async fn write(&self, sdk: &SdkClient) -> Admission {
+    async fn write(&self, sdk: &SdkClient) -> AccessDecision {
         let session = self.session;
         let attempt = self.world.recorder.new_attempt();
         let tp = self.tp.clone();
@@ -165,7 +165,7 @@ impl Visitor {
         self.record(EventKind::Send { session, attempt, tp, acks, idempotent, once, key: None });
         let written = sdk.producer.send_and_wait(record).await;
         let (outcome, response) = match written {
-            Ok(written) => (Outcome::Acknowledged(written.offset), Admission::Served),
+            Ok(written) => (Outcome::Acknowledged(written.offset), AccessDecision::Served),
             Err(error) => (outcome_of(&error), refusal(&error)),
         };
         self.record(EventKind::Sent { session, attempt, outcome });
@@ -173,7 +173,7 @@ impl Visitor {
     }
 
     /// Reads the first records of the partition.
-    async fn read(&self, sdk: &mut SdkClient) -> Admission {
+    async fn read(&self, sdk: &mut SdkClient) -> AccessDecision {
         let tp = TopicPartition::new(&*self.tp.topic, self.tp.partition);
         let mut consumer = match sdk.consumer.take() {
             Some(consumer) => consumer,
@@ -190,60 +190,62 @@ impl Visitor {
             Ok(records) => {
                 sdk.consumer = Some(consumer);
                 match records.is_empty() {
-                    true => Admission::Unknown("no records".to_owned()),
-                    false => Admission::Served,
+                    true => AccessDecision::Unknown("no records".to_owned()),
+                    false => AccessDecision::Served,
                 }
             }
             Err(error) => refusal(&error),
         }
     }
 
-    async fn ask_kafka(&mut self, guest: Guest, right: Right) {
+    async fn ask_kafka(&mut self, guest: Guest, permission: Permission) {
         let reusable = self.kafka.take().filter(|known| !known.connection.is_dead());
         let reusable = reusable.filter(|_| self.rng.random_bool(0.7));
         let (kafka, request) = match reusable {
             Some(kafka) => {
-                let request = self.request(&kafka.guest, right);
+                let request = self.request(&kafka.guest, permission);
                 (kafka, request)
             }
             None => {
-                let request = self.request(&guest, right);
+                let request = self.request(&guest, permission);
                 let addresses: Vec<&str> = self.bootstrap.kafka.split(',').collect();
                 let address = addresses[self.rng.random_range(0..addresses.len())];
                 let world = self.world.logged_in_as(guest.login.clone());
                 match open(&world, address).await {
                     Ok(connection) => (KafkaClient { guest, connection }, request),
                     Err(RequestError::LoginRefused(why)) => {
-                        return self.answer(request, Admission::LoginRefused(why));
+                        return self.record_response(request, AccessDecision::LoginRefused(why));
                     }
-                    Err(error) => return self.answer(request, Admission::Unknown(error.to_string())),
+                    Err(error) => {
+                        return self.record_response(request, AccessDecision::Unknown(error.to_string()));
+                    }
                 }
             }
         };
-        let code = match right {
-            Right::Read => fetch(&kafka.connection, &self.tp).await,
-            Right::Write => produce_nothing(&kafka.connection, &self.tp).await,
+        let code = match permission {
+            Permission::Read => fetch(&kafka.connection, &self.tp).await,
+            Permission::Write => produce_nothing(&kafka.connection, &self.tp).await,
         };
         let response = match code {
             Ok(Some(code)) if code == TopicAuthorizationFailed.code() => {
-                Admission::Denied(format!("code {code}"))
+                AccessDecision::Denied(format!("code {code}"))
             }
-            // Any other code comes after the check of the rights.
-            Ok(Some(_)) => Admission::Served,
-            Ok(None) => Admission::Unknown("an empty response".to_owned()),
-            Err(error) => Admission::Unknown(error.to_string()),
+            // Any other code comes after the permission check.
+            Ok(Some(_)) => AccessDecision::Served,
+            Ok(None) => AccessDecision::Unknown("an empty response".to_owned()),
+            Err(error) => AccessDecision::Unknown(error.to_string()),
         };
-        self.answer(request, response);
+        self.record_response(request, response);
         self.kafka = Some(kafka);
     }
 }
 
 /// Interprets an error of the SDK.
-fn refusal(error: &Error) -> Admission {
+fn refusal(error: &Error) -> AccessDecision {
     match (error.kind(), error.code()) {
-        (ErrorKind::Authentication, _) => Admission::LoginRefused(error.to_string()),
-        (_, Some(ErrorCode::AccessDenied)) => Admission::Denied(error.to_string()),
-        _ => Admission::Unknown(error.to_string()),
+        (ErrorKind::Authentication, _) => AccessDecision::LoginRefused(error.to_string()),
+        (_, Some(ErrorCode::AccessDenied)) => AccessDecision::Denied(error.to_string()),
+        _ => AccessDecision::Unknown(error.to_string()),
     }
 }
 
@@ -255,7 +257,7 @@ async fn fetch(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestE
     Ok(response.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
 }
 
-/// Sends a produce request without records, which is refused after the check of the rights.
+/// Sends a produce request without records, which is refused after the permission check.
 async fn produce_nothing(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestError> {
     let request = requests::produce(&tp.topic, tp.partition, 1, Bytes::new()).with_timeout_ms(1_000);
     let response = connection.call(9, &request, KAFKA_DEADLINE).await?;

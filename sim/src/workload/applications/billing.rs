@@ -13,7 +13,7 @@
 use super::{DELIVERY_TIMEOUT, Deployment, Process, topic, unless_rebalanced};
 use crate::conditions::shell::all_logs;
 use crate::history::{Acks, EventKind, Outcome, Tp};
-use crate::invariants::i41_results::{Results, Snapshot, WriterSchema};
+use crate::invariants::i41_results::{ApplicationResults, ApplicationState, WriterSchema};
 use crate::invariants::i42_applications::Applications;
 use crate::observe::ImageView;
 use crate::run_plan::TopicPlan;
@@ -46,10 +46,10 @@ const POLL: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub struct Billing {
     pub oracle: Applications,
-    pub results: RefCell<Results>,
+    pub results: RefCell<ApplicationResults>,
     pub uses_schemas: bool,
     /// The sink ends its transaction and begins no other, which shortens the waits of a run.
-    pub sink_rests: Cell<bool>,
+    pub is_sink_paused: Cell<bool>,
 }
 
 /// The application's topics.
@@ -195,14 +195,14 @@ async fn sink(process: &mut Process, billing: &Billing) -> Result<()> {
     producer.init_transactions().await?;
     while process.runs() {
         sleep(POLL).await;
-        if billing.sink_rests.get() {
+        if billing.is_sink_paused.get() {
             continue;
         }
         let transaction = producer.begin().await?;
         transaction.send(Record::to(INVOICES).value("checkpoint")).await?;
         let until = Instant::now() + Duration::from_millis(process.rng.random_range(CHECKPOINT_MS));
         process.note(format_args!("begins a transaction"));
-        while process.runs() && !billing.sink_rests.get() && Instant::now() < until {
+        while process.runs() && !billing.is_sink_paused.get() && Instant::now() < until {
             sleep(POLL).await;
         }
         process.note(format_args!("ends its transaction"));
@@ -223,7 +223,7 @@ pub async fn join_by_mistake(client: Client) -> Result<()> {
 }
 
 /// Reads the application's state, which may be running.
-pub async fn snapshot(client: Client) -> Result<Snapshot> {
+pub async fn snapshot(client: Client) -> Result<ApplicationState> {
     let offsets = client.admin().group_offsets(BILLERS).await?;
     let offsets = offsets.iter().map(|(tp, committed)| (tp_of(tp), committed.position.offset)).collect();
     let written = end_of_invoices(&client, Isolation::Uncommitted).await?;
@@ -235,7 +235,7 @@ pub async fn snapshot(client: Client) -> Result<Snapshot> {
     let (inputs, outputs) = own.partition(|(tp, _)| *tp.topic == *PURCHASES);
     let schemas = client.schemas().list(SchemaFilter::all()).await?;
     let schemas = schemas.into_iter().map(|schema| (schema.id, schema.content.text)).collect();
-    Ok(Snapshot { offsets, inputs, outputs, schemas })
+    Ok(ApplicationState { offsets, inputs, outputs, schemas })
 }
 
 async fn end_of_invoices(client: &Client, isolation: Isolation) -> Result<Option<i64>> {

@@ -1,5 +1,5 @@
 //! Programs that use the SDK as its manual shows. They end at the first error that the manual does not handle, and are
-//! started again. An error that no repetition can cure fails the run (I42).
+//! started again. An error that no retry can fix fails the run (I42).
 
 pub mod billing;
 pub mod jobs;

@@ -3,7 +3,7 @@
 
 use super::jobs::{DRAFTS, JOBS};
 use super::{Deployment, Process, report_if_final, unless_rebalanced};
-use crate::invariants::i42_applications::{Applications, Tenure};
+use crate::invariants::i42_applications::{Applications, Ownership};
 use crate::workload::produce::attempt_of;
 use crate::workload::tp_of;
 use crate::world::{ClientSoftware, Recorder};
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const WAIT: Duration = Duration::from_millis(400);
 
-/// The way in which the members of a group keep their progress.
+/// How the members of a group store their progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
     /// Polls, processes and commits.
@@ -74,7 +74,7 @@ struct Worker {
 #[derive(Default)]
 struct State {
     /// Its partitions of [`JOBS`].
-    tenures: BTreeMap<TopicPartition, Tenure>,
+    ownerships: BTreeMap<TopicPartition, Ownership>,
     batch: Vec<ConsumerRecord>,
     is_processing: bool,
 }
@@ -136,7 +136,7 @@ impl Worker {
                     self.style.group(),
                     &tp_of(&tp),
                     record.offset,
-                    state.tenures.get_mut(&tp),
+                    state.ownerships.get_mut(&tp),
                     now_us,
                 );
             }
@@ -183,11 +183,11 @@ impl Worker {
 
     /// Seeks in a partition of [`JOBS`] that the listener was told of.
     fn seek(&self, consumer: &ConsumerHandle, tp: &TopicPartition, offset: i64) {
-        if let Some(tenure) = self.state.lock().tenures.get_mut(tp) {
+        if let Some(ownership) = self.state.lock().ownerships.get_mut(tp) {
             let to = if offset < 0 { OffsetSpec::Earliest } else { OffsetSpec::Offset(offset) };
             self.recorder.note(&self.name, format_args!("seeks to {to:?} of {tp}"));
             match consumer.seek(tp, to) {
-                Ok(()) => tenure.next = Some(offset.max(0)),
+                Ok(()) => ownership.next = Some(offset.max(0)),
                 Err(error) => report_if_final(&self.oracle, &self.name, &error),
             }
         }
@@ -198,7 +198,7 @@ impl Worker {
         self.note(how, partitions);
         let mut state = self.state.lock();
         state.batch.drain(..).for_each(|record| self.finish(&record));
-        state.tenures.retain(|tp, _| !partitions.contains(tp));
+        state.ownerships.retain(|tp, _| !partitions.contains(tp));
     }
 
     fn note(&self, what: &str, partitions: &[TopicPartition]) {
@@ -214,7 +214,10 @@ impl RebalanceListener for Worker {
         let group = self.style.group();
         let generation = consumer.membership().map_or(0, |(_, number)| number);
         for tp in partitions.iter().filter(|tp| *tp.topic == *JOBS) {
-            self.state.lock().tenures.insert(tp.clone(), self.oracle.assign(group, &tp_of(tp), generation));
+            self.state
+                .lock()
+                .ownerships
+                .insert(tp.clone(), self.oracle.assign(group, &tp_of(tp), generation));
             if self.style == Style::Seeking {
                 self.seek(consumer, tp, self.oracle.first_unprocessed(group, &tp_of(tp)));
             }

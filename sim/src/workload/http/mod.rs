@@ -46,11 +46,11 @@ pub fn draw(seed: Seed, clients: usize) -> Option<HttpClientMix> {
 
 /// One process: the gateway or one of its clients.
 #[derive(Clone, Debug)]
-pub enum HttpUser {
+pub enum HttpProcess {
     /// Serves until both clients have ended.
     Gateway {
         bootstrap: String,
-        users: [Signal; 2],
+        clients_ended: [Signal; 2],
     },
     Producer(produce::HttpProducer, Signal),
     Reader(read::HttpReader, Signal),
@@ -58,7 +58,7 @@ pub enum HttpUser {
 
 impl HttpClientMix {
     /// All three processes by host name. They use the first topic, which has the strictest durability.
-    pub fn users(&self, bootstrap: &str, topics: &[TopicPlan], pace: Pace) -> Vec<(String, HttpUser)> {
+    pub fn processes(&self, bootstrap: &str, topics: &[TopicPlan], pace: Pace) -> Vec<(String, HttpProcess)> {
         let mut rng = self.seed.fork("users").rng();
         let topic = topics[0].name.clone();
         let partitions = topics[0].settings.partitions;
@@ -70,38 +70,38 @@ impl HttpClientMix {
             value_bytes: rng.random_range(20..400),
         };
         let reader = read::HttpReader { topic, partitions };
-        let gateway = HttpUser::Gateway { bootstrap: bootstrap.to_owned(), users: ended.clone() };
+        let gateway = HttpProcess::Gateway { bootstrap: bootstrap.to_owned(), clients_ended: ended.clone() };
         let [producer_ended, reader_ended] = ended;
         vec![
             (GATEWAY.to_owned(), gateway),
-            (format!("{NAME}producer-0"), HttpUser::Producer(producer, producer_ended)),
-            (format!("{NAME}reader-0"), HttpUser::Reader(reader, reader_ended)),
+            (format!("{NAME}producer-0"), HttpProcess::Producer(producer, producer_ended)),
+            (format!("{NAME}reader-0"), HttpProcess::Reader(reader, reader_ended)),
         ]
     }
 }
 
-impl HttpUser {
+impl HttpProcess {
     /// Topic that a producer writes to.
     pub fn writes_to(&self) -> Option<&str> {
         match self {
-            HttpUser::Producer(plan, _) => Some(&plan.topic),
+            HttpProcess::Producer(plan, _) => Some(&plan.topic),
             _ => None,
         }
     }
 
     pub fn reads(&self) -> bool {
-        matches!(self, HttpUser::Reader(..))
+        matches!(self, HttpProcess::Reader(..))
     }
 
     /// Code that its process runs.
     pub fn software(self, stop: Signal) -> ClientSoftware {
         software(async move |world| match self.clone() {
-            HttpUser::Gateway { bootstrap, users } => serve(world, bootstrap, users).await,
-            HttpUser::Producer(plan, ended) => {
+            HttpProcess::Gateway { bootstrap, clients_ended } => serve(world, bootstrap, clients_ended).await,
+            HttpProcess::Producer(plan, ended) => {
                 produce::produce(world, plan, stop.clone()).await;
                 ended.set();
             }
-            HttpUser::Reader(plan, ended) => {
+            HttpProcess::Reader(plan, ended) => {
                 read::follow(world, plan, stop.clone()).await;
                 ended.set();
             }
@@ -109,13 +109,13 @@ impl HttpUser {
     }
 }
 
-async fn serve(world: ClientWorld, bootstrap: String, users: [Signal; 2]) {
+async fn serve(world: ClientWorld, bootstrap: String, clients_ended: [Signal; 2]) {
     let client = world.sdk(&bootstrap).build().expect("the options are usable");
     let listener = world.net.clone().listen(&format!("0.0.0.0:{PORT}")).await;
     let listener = listener.expect("no other listener has this address");
     let config = GatewayConfig { name: GATEWAY.to_owned(), ..GatewayConfig::default() };
     let unused = async {
-        while !users.iter().all(Signal::is_set) {
+        while !clients_ended.iter().all(Signal::is_set) {
             tokio::time::sleep(LOOK).await;
         }
     };

@@ -13,8 +13,8 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Time limits for connecting and for a response. The gateway's own limits are shorter.
-const CONNECTING: Duration = Duration::from_secs(3);
-const ANSWERING: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection is not used again after a response this slow. A fault that has ended meanwhile may have silenced
 /// the direction of the requests, and the healed cluster would get the blame.
 const SLOW: Duration = Duration::from_secs(1);
@@ -67,8 +67,8 @@ impl GatewayConnection {
             Ok::<_, hyper::Error>((status, body))
         };
         let sent = tokio::time::Instant::now();
-        match tokio::time::timeout(ANSWERING, response).await {
-            Err(_) => Err(RequestError::NoResponse(format!("no answer within {ANSWERING:?}"))),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            Err(_) => Err(RequestError::NoResponse(format!("no answer within {RESPONSE_TIMEOUT:?}"))),
             Ok(Err(error)) => Err(RequestError::NoResponse(error.to_string())),
             Ok(Ok((status, body))) => {
                 self.open = Some(gateway).filter(|_| sent.elapsed() < SLOW);
@@ -89,7 +89,7 @@ impl GatewayConnection {
             tokio::task::spawn_local(connection);
             Ok(gateway)
         };
-        let opened = tokio::time::timeout(CONNECTING, opening).await;
-        opened.unwrap_or_else(|_| Err(format!("not connected within {CONNECTING:?}")))
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, opening).await;
+        opened.unwrap_or_else(|_| Err(format!("not connected within {CONNECT_TIMEOUT:?}")))
     }
 }

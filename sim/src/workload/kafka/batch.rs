@@ -1,7 +1,7 @@
 //! A producer's batch and the possible results of sending it. Pure.
 
 use super::cluster::is_retriable;
-use super::encode::{Fields, WrongField, encode};
+use super::encode::{RecordContent, WrongField, encode};
 use crate::history::Attempt;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// Producer id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ProducerIdentity {
     pub id: i64,
     pub epoch: i16,
 }
@@ -32,13 +32,13 @@ pub struct Entry {
 pub struct Batch {
     pub entries: Vec<Entry>,
     /// For idempotent producers: the identity, and the sequence number of the first record.
-    pub stamp: Option<(Identity, i32)>,
+    pub stamp: Option<(ProducerIdentity, i32)>,
     /// An earlier attempt to send the batch may have appended it.
     pub may_be_appended: bool,
 }
 
 impl Batch {
-    pub fn new(entries: Vec<Entry>, stamp: Option<(Identity, i32)>) -> Batch {
+    pub fn new(entries: Vec<Entry>, stamp: Option<(ProducerIdentity, i32)>) -> Batch {
         Batch { entries, stamp, may_be_appended: false }
     }
 
@@ -48,12 +48,12 @@ impl Batch {
 
     /// The encoded batch, optionally with one wrong field.
     pub fn bytes_with(&self, compression: Compression, wrong_field: Option<WrongField>) -> Bytes {
-        let records = self.entries.iter().map(|entry| Fields {
+        let records = self.entries.iter().map(|entry| RecordContent {
             timestamp_ms: entry.timestamp_ms,
             key: &entry.key,
             value: &entry.value,
         });
-        let records: Vec<Fields<'_>> = records.collect();
+        let records: Vec<RecordContent<'_>> = records.collect();
         encode(&records, self.stamp, compression, wrong_field)
     }
 
@@ -128,7 +128,7 @@ mod tests {
             value: b"v".to_vec(),
             deadline: Instant::now(),
         };
-        let batch = Batch::new(vec![entry(1), entry(2)], Some((Identity { id: 3, epoch: 1 }, 9)));
+        let batch = Batch::new(vec![entry(1), entry(2)], Some((ProducerIdentity { id: 3, epoch: 1 }, 9)));
         assert_eq!(batch.bytes(Compression::Lz4), batch.bytes(Compression::Lz4));
         let header = strandline_record::BatchHeader::parse(&batch.bytes(Compression::None)).unwrap();
         let stamp = header.producer().unwrap();

@@ -230,7 +230,7 @@ fn assign(member: &Member, joined: &JoinGroupResponse) -> Result<Vec<SyncGroupRe
         (topic, partitions, members)
     });
     let mut assigned = range(topics);
-    let of = |id: &str, assigned: &mut Assigned| {
+    let of = |id: &str, assigned: &mut Assignments| {
         let topics = assigned.remove(id).unwrap_or_default().into_iter().map(|(topic, partitions)| {
             TopicPartition::default().with_topic(topic_name(&topic)).with_partitions(partitions)
         });
@@ -245,12 +245,12 @@ fn assign(member: &Member, joined: &JoinGroupResponse) -> Result<Vec<SyncGroupRe
 }
 
 /// Partitions by member and topic.
-type Assigned = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
+type Assignments = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 
 /// Kafka's range assignor: each member gets consecutive partitions of each topic, and the first members get
 /// one more if they do not divide evenly.
-fn range(topics: impl Iterator<Item = (String, Vec<i32>, BTreeSet<String>)>) -> Assigned {
-    let mut assigned = Assigned::new();
+fn range(topics: impl Iterator<Item = (String, Vec<i32>, BTreeSet<String>)>) -> Assignments {
+    let mut assigned = Assignments::new();
     for (topic, partitions, members) in topics {
         let each = partitions.len() / members.len();
         let more = partitions.len() % members.len();

@@ -2,8 +2,8 @@
 //! so everything else that a seed draws is the same without them.
 
 use super::{
-    ClassicVersions, INVALID_PRODUCER, KafkaInvalidProducer, KafkaMember, KafkaProducer, KafkaReader,
-    KafkaUser, NAME,
+    ClassicVersions, INVALID_PRODUCER, KafkaClient, KafkaInvalidProducer, KafkaMember, KafkaProducer,
+    KafkaReader, NAME,
 };
 use crate::history::Acks;
 use crate::pace::Pace;
@@ -50,7 +50,7 @@ pub struct KafkaClientMix {
     pub rack: Option<u64>,
     /// Producers and members of classic groups draw among old request versions too.
     pub old_versions: bool,
-    /// Producers leave a broker that responds only if it sends them away. Every second one uses `acks=1`.
+    /// As long as a broker responds, producers leave it only if it redirects them. Every second one uses `acks=1`.
     pub sticky_producers: bool,
     /// Producers are busy and idempotent, and [renumber](KafkaProducer::renumbers) their batches.
     renumbering_producers: bool,
@@ -127,9 +127,9 @@ impl KafkaClientMix {
     }
 
     /// All clients by host name.
-    pub fn users(&self, bootstrap: &str, topics: &[TopicPlan], pace: Pace) -> Vec<(String, KafkaUser)> {
+    pub fn clients(&self, bootstrap: &str, topics: &[TopicPlan], pace: Pace) -> Vec<(String, KafkaClient)> {
         let mut rng = self.seed.fork("users").rng();
-        let mut users = Vec::new();
+        let mut clients = Vec::new();
         let keep_all: Vec<TopicPlan> =
             topics.iter().filter(|topic| topic.settings.is_dense()).cloned().collect();
         for number in 0..self.producers {
@@ -151,14 +151,14 @@ impl KafkaClientMix {
                 plan.version =
                     rng.random_range(if plan.compression == Compression::Zstd { 7 } else { 3 }..=9);
             }
-            users.push((format!("{NAME}producer-{number}"), KafkaUser::Producer(plan)));
+            clients.push((format!("{NAME}producer-{number}"), KafkaClient::Producer(plan)));
         }
         for number in 0..self.readers {
             let topics = topics.iter().map(|topic| (topic.name.clone(), topic.settings.partitions)).collect();
             let version = fetch_version(&mut rng);
             let plan =
                 KafkaReader { bootstrap: bootstrap.to_owned(), topics, version, rack: self.rack(&mut rng) };
-            users.push((format!("{NAME}reader-{number}"), KafkaUser::Reader(plan)));
+            clients.push((format!("{NAME}reader-{number}"), KafkaClient::Reader(plan)));
         }
         let group = self.group();
         for number in 0..self.members {
@@ -171,11 +171,11 @@ impl KafkaClientMix {
                 let heartbeat = rng.random_range(0..=4);
                 plan.classic_versions = ClassicVersions { join, sync, heartbeat };
             }
-            let user = match self.protocol {
-                Protocol::Classic => KafkaUser::Classic(plan),
-                Protocol::Consumer => KafkaUser::Consumer(plan),
+            let client = match self.protocol {
+                Protocol::Classic => KafkaClient::Classic(plan),
+                Protocol::Consumer => KafkaClient::Consumer(plan),
             };
-            users.push((format!("{group}-{number}"), user));
+            clients.push((format!("{group}-{number}"), client));
         }
         let mut rng = self.seed.fork("liars").rng();
         for number in 0..self.invalid_producers {
@@ -187,9 +187,9 @@ impl KafkaClientMix {
                 partitions: topic.settings.partitions,
                 pause: pace.pause(Duration::from_millis(rng.random_range(50..200))),
             };
-            users.push((format!("{INVALID_PRODUCER}-{number}"), KafkaUser::InvalidProducer(plan)));
+            clients.push((format!("{INVALID_PRODUCER}-{number}"), KafkaClient::InvalidProducer(plan)));
         }
-        users
+        clients
     }
 
     fn group(&self) -> &'static str {

@@ -1,7 +1,7 @@
 //! A Kafka client's view of the cluster: brokers, topics, partition leaders with their epochs, and one
 //! connection per broker, plus another to each group coordinator, as in the Java client.
 //!
-//! The known leader epoch of a partition never decreases, whatever an outdated broker answers. Metadata is
+//! The known leader epoch of a partition never decreases, whatever an outdated broker reports. Metadata is
 //! refreshed in the background, one request at a time.
 
 use crate::history::Tp;
@@ -28,7 +28,7 @@ use uuid::Uuid;
 const OPENING: Duration = Duration::from_secs(2);
 /// Deadline of each step of a login.
 const LOGIN: Duration = Duration::from_secs(5);
-/// Deadline of metadata requests, which brokers answer without waiting.
+/// Deadline of metadata requests, to which brokers respond without waiting.
 const METADATA: Duration = Duration::from_secs(2);
 /// Shortest time between two metadata requests.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -71,7 +71,7 @@ pub fn is_retriable(code: i16) -> bool {
 
 /// Purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
+pub enum ConnectionPurpose {
     Data,
     Coordination,
     Transactions,
@@ -120,14 +120,14 @@ impl MetadataCache {
 }
 
 /// Connection to one address, opened when first needed.
-type Slot = Rc<tokio::sync::Mutex<Option<Rc<Connection>>>>;
+type ConnectionSlot = Rc<tokio::sync::Mutex<Option<Rc<Connection>>>>;
 
 pub struct Cluster {
     world: ClientWorld,
     bootstrap: Vec<String>,
     topics: Vec<String>,
     known: RefCell<MetadataCache>,
-    slots: RefCell<BTreeMap<(String, Purpose), Slot>>,
+    slots: RefCell<BTreeMap<(String, ConnectionPurpose), ConnectionSlot>>,
     refreshing: Cell<bool>,
     rng: RefCell<StdRng>,
 }
@@ -179,7 +179,11 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`open`].
-    pub async fn connect(&self, address: &str, purpose: Purpose) -> Result<Rc<Connection>, RequestError> {
+    pub async fn connect(
+        &self,
+        address: &str,
+        purpose: ConnectionPurpose,
+    ) -> Result<Rc<Connection>, RequestError> {
         let slot = self.slots.borrow_mut().entry((address.to_owned(), purpose)).or_default().clone();
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_dead()) {
@@ -192,7 +196,7 @@ impl Cluster {
     }
 
     /// Lets the next request open a new connection. The old one stays open while somebody holds it.
-    pub fn forget_connection(&self, address: &str, purpose: Purpose) {
+    pub fn forget_connection(&self, address: &str, purpose: ConnectionPurpose) {
         self.slots.borrow_mut().remove(&(address.to_owned(), purpose));
     }
 
@@ -200,7 +204,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`open`], or the broker is unknown.
-    pub async fn broker(&self, id: i32, purpose: Purpose) -> Result<Rc<Connection>, RequestError> {
+    pub async fn broker(&self, id: i32, purpose: ConnectionPurpose) -> Result<Rc<Connection>, RequestError> {
         let address = self.known.borrow().brokers.get(&id).cloned();
         let address = address.ok_or_else(|| RequestError::NotSent(format!("broker {id} is unknown")))?;
         self.connect(&address, purpose).await
@@ -208,10 +212,10 @@ impl Cluster {
 
     /// Returns a live connection to the leader of a partition, if there is one.
     pub async fn leader_connection(&self, tp: &Tp) -> Option<Rc<Connection>> {
-        self.broker(self.leader(tp)?.broker?, Purpose::Data).await.ok()
+        self.broker(self.leader(tp)?.broker?, ConnectionPurpose::Data).await.ok()
     }
 
-    /// Sends a request to the known brokers in random order until one answers.
+    /// Sends a request to the known brokers in random order until one responds.
     ///
     /// # Errors
     /// The error of the last broker.
@@ -229,7 +233,7 @@ impl Cluster {
         addresses.rotate_left(first);
         let mut last = RequestError::NotSent("no address is known".to_owned());
         for address in addresses {
-            let asked = match self.connect(&address, Purpose::Data).await {
+            let asked = match self.connect(&address, ConnectionPurpose::Data).await {
                 Ok(connection) => connection.call(version, request, within).await,
                 Err(error) => Err(error),
             };

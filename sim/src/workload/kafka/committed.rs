@@ -3,23 +3,23 @@
 use super::cluster::Cluster;
 use super::fetch::{FetchOutcome, Fetcher};
 use super::offsets::{Coordinator, stable_end_of};
-use crate::history::transactions::{COPIERS, Step};
+use crate::history::transactions::{COPIERS, TransactionStep};
 use crate::history::{Attempt, Tp};
-use crate::workload::transactions::journal::Journal;
+use crate::workload::transactions::session_history::SessionHistory;
 use crate::workload::transactions::{BALANCES, COPIES, ORDERS};
 use rand::RngExt;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// A client's view of the cluster, with the topics of transactions.
-pub(super) fn cluster_of(journal: &Journal, bootstrap: &str) -> Rc<Cluster> {
-    let cluster = Cluster::new(&journal.world, bootstrap, &[ORDERS, BALANCES, COPIES].map(str::to_owned));
+pub(super) fn cluster_of(history: &SessionHistory, bootstrap: &str) -> Rc<Cluster> {
+    let cluster = Cluster::new(&history.world, bootstrap, &[ORDERS, BALANCES, COPIES].map(str::to_owned));
     cluster.refresh_soon();
     cluster
 }
 
 pub struct CommittedReader {
-    journal: Journal,
+    history: SessionHistory,
     cluster: Rc<Cluster>,
     fetcher: Fetcher,
     group: Coordinator,
@@ -29,11 +29,11 @@ pub struct CommittedReader {
 
 impl CommittedReader {
     /// `rack` is empty if it has none.
-    pub fn new(journal: &Journal, bootstrap: &str, rack: &str) -> CommittedReader {
-        let cluster = cluster_of(journal, bootstrap);
-        let version = journal.world.seed.fork("version").rng().random_range(12..=17);
+    pub fn new(history: &SessionHistory, bootstrap: &str, rack: &str) -> CommittedReader {
+        let cluster = cluster_of(history, bootstrap);
+        let version = history.world.seed.fork("version").rng().random_range(12..=17);
         CommittedReader {
-            journal: journal.clone(),
+            history: history.clone(),
             fetcher: Fetcher::new(&cluster, version, rack).read_committed(),
             group: Coordinator::new(&cluster, COPIERS),
             cluster,
@@ -58,12 +58,12 @@ impl CommittedReader {
                 records.insert(tp, reads.iter().map(|read| (read.offset, read.attempt)).collect());
                 continue;
             }
-            found.record(self.journal.session, &tp, |kind| self.journal.record(kind));
+            found.record(self.history.session, &tp, |kind| self.history.record(kind));
             resets.extend(self.position(&tp).map(|offset| (tp, offset)));
         }
         for (tp, offset) in self.fetcher.stable_ends() {
             if self.stable_ends.insert(tp.clone(), offset) != Some(offset) {
-                self.journal.step(Step::StableEnd { tp: tp.clone(), offset, is_listed: false });
+                self.history.step(TransactionStep::StableEnd { tp: tp.clone(), offset, is_listed: false });
             }
         }
         (records, resets)
@@ -76,7 +76,7 @@ impl CommittedReader {
 
     /// Reads the stable offsets of the copier's group.
     pub async fn committed(&self, partitions: &[Tp]) -> Result<BTreeMap<Tp, i64>, String> {
-        let committed = self.group.committed(self.journal.session, ("", -1), partitions).await?;
+        let committed = self.group.committed(self.history.session, ("", -1), partitions).await?;
         Ok(committed.into_iter().filter_map(|(tp, position)| Some((tp, position?.0))).collect())
     }
 }

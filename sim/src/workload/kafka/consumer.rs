@@ -130,8 +130,8 @@ impl Consumer {
 
     /// Applies the epoch and target assignment of a heartbeat's response.
     async fn apply(&mut self, response: ConsumerGroupHeartbeatResponse) {
-        let told = u64::try_from(response.heartbeat_interval_ms).unwrap_or(0);
-        self.interval = Duration::from_millis(told.max(100));
+        let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or(0);
+        self.interval = Duration::from_millis(interval_ms.max(100));
         self.beat_at = Instant::now() + self.interval;
         let before = self.member.generation;
         self.member.generation = response.member_epoch;

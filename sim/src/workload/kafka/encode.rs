@@ -2,7 +2,7 @@
 //! encoder, so that a mistake there is not repeated here. Any one field can be made wrong before the checksum
 //! is computed.
 
-use super::batch::Identity;
+use super::batch::ProducerIdentity;
 use bytes::Bytes;
 use std::io::Write;
 use strandline_record::Compression;
@@ -14,7 +14,7 @@ const CHECKED_FROM: usize = 21;
 
 /// One record.
 #[derive(Clone, Debug)]
-pub struct Fields<'a> {
+pub struct RecordContent<'a> {
     pub timestamp_ms: i64,
     pub key: &'a [u8],
     pub value: &'a [u8],
@@ -54,8 +54,8 @@ pub enum RecordField {
 /// Encodes a whole batch with a correct checksum. `stamp`: producer, and the sequence number of the first
 /// record.
 pub fn encode(
-    records: &[Fields<'_>],
-    stamp: Option<(Identity, i32)>,
+    records: &[RecordContent<'_>],
+    stamp: Option<(ProducerIdentity, i32)>,
     compression: Compression,
     wrong_field: Option<WrongField>,
 ) -> Bytes {
@@ -74,7 +74,7 @@ pub fn encode(
         put_record(&mut body, index, record, base_timestamp, wrong_field);
     }
     let body = compress(compression, body);
-    let (identity, sequence) = stamp.unwrap_or((Identity { id: -1, epoch: -1 }, -1));
+    let (identity, sequence) = stamp.unwrap_or((ProducerIdentity { id: -1, epoch: -1 }, -1));
     let count = (records.len() as i64).wrapping_add(added(HeaderField::Records));
     let length = (61 - BEFORE_LENGTH + body.len()) as i64;
 
@@ -103,7 +103,11 @@ pub fn encode(
 }
 
 /// Encodes an uncompressed batch of a transaction, whose first record has this sequence number.
-pub fn encode_transactional(records: &[Fields<'_>], identity: Identity, sequence: i32) -> Bytes {
+pub fn encode_transactional(
+    records: &[RecordContent<'_>],
+    identity: ProducerIdentity,
+    sequence: i32,
+) -> Bytes {
     const TRANSACTIONAL: i64 = 1 << 4;
     let attribute = WrongField::Header(HeaderField::Attributes, TRANSACTIONAL);
     encode(records, Some((identity, sequence)), Compression::None, Some(attribute))
@@ -112,23 +116,23 @@ pub fn encode_transactional(records: &[Fields<'_>], identity: Identity, sequence
 fn put_record(
     into: &mut Vec<u8>,
     index: usize,
-    record: &Fields<'_>,
+    record: &RecordContent<'_>,
     base_timestamp: i64,
     wrong_field: Option<(RecordField, i64)>,
 ) {
-    let told = |field: RecordField, truth: i64| match wrong_field {
+    let written_value = |field: RecordField, truth: i64| match wrong_field {
         Some((wrong, by)) if wrong == field => truth.wrapping_add(by),
         _ => truth,
     };
     let mut fields = vec![0]; // Attributes, of which there are none.
-    put_varint(&mut fields, told(RecordField::Timestamp, record.timestamp_ms - base_timestamp));
-    put_varint(&mut fields, told(RecordField::Offset, index as i64));
-    put_varint(&mut fields, told(RecordField::KeyLength, record.key.len() as i64));
+    put_varint(&mut fields, written_value(RecordField::Timestamp, record.timestamp_ms - base_timestamp));
+    put_varint(&mut fields, written_value(RecordField::Offset, index as i64));
+    put_varint(&mut fields, written_value(RecordField::KeyLength, record.key.len() as i64));
     fields.extend(record.key);
-    put_varint(&mut fields, told(RecordField::ValueLength, record.value.len() as i64));
+    put_varint(&mut fields, written_value(RecordField::ValueLength, record.value.len() as i64));
     fields.extend(record.value);
-    put_varint(&mut fields, told(RecordField::Headers, 0));
-    put_varint(into, told(RecordField::Length, fields.len() as i64));
+    put_varint(&mut fields, written_value(RecordField::Headers, 0));
+    put_varint(into, written_value(RecordField::Length, fields.len() as i64));
     into.extend(fields);
 }
 
@@ -166,15 +170,15 @@ mod tests {
 
     const CODECS: [Compression; 3] = [Compression::None, Compression::Lz4, Compression::Zstd];
 
-    fn records() -> [Fields<'static>; 3] {
-        let record = |timestamp_ms, value| Fields { timestamp_ms, key: b"key", value };
+    fn records() -> [RecordContent<'static>; 3] {
+        let record = |timestamp_ms, value| RecordContent { timestamp_ms, key: b"key", value };
         [record(50, b"one"), record(40, b"another"), record(60, b"")]
     }
 
     #[test]
     fn the_broker_decodes_encoded_batches() {
         for codec in CODECS {
-            let bytes = encode(&records(), Some((Identity { id: 7, epoch: 2 }, 11)), codec, None);
+            let bytes = encode(&records(), Some((ProducerIdentity { id: 7, epoch: 2 }, 11)), codec, None);
             let header = validate_batch(&bytes, BatchLimits::producer(1 << 20)).unwrap();
             let stamp = header.producer().unwrap();
             assert_eq!((stamp.id, stamp.epoch.0, stamp.base_sequence), (ProducerId(7), 2, 11));

@@ -274,7 +274,7 @@ impl Fetcher {
             let first = serials.keys().next().expect("a fetch asks for something");
             return Some((first.clone(), FetchOutcome::Corrupt(what)));
         };
-        // The partition was given up or moved in the meantime, or another broker answered first.
+        // The partition was given up or moved in the meantime, or another broker responded first.
         let is_unchanged =
             |state: &&mut FetchState| serials.get(&tp) == Some(&state.serial) && state.offset == asked.offset;
         let state = self.states.get_mut(&tp).filter(is_unchanged)?;

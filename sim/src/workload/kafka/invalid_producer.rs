@@ -5,7 +5,7 @@
 //! It sends each batch once and waits for the response. Valid batches are mixed in, since a broker that
 //! refuses everything would pass otherwise. Each batch has its own invented producer id, or none.
 
-use super::batch::{Batch, Entry, Identity, SendResult};
+use super::batch::{Batch, Entry, ProducerIdentity, SendResult};
 use super::cluster::Cluster;
 use super::encode::{HeaderField, RecordField, WrongField};
 use super::records;
@@ -139,7 +139,7 @@ fn batch(world: &ClientWorld, rng: &mut StdRng) -> Batch {
         Entry { attempt, timestamp_ms, key: b"lie".to_vec(), value, deadline }
     });
     let entries = entries.collect();
-    let invented = Identity { id: INVENTED + rng.random_range(0..INVENTED), epoch: 0 };
+    let invented = ProducerIdentity { id: INVENTED + rng.random_range(0..INVENTED), epoch: 0 };
     Batch::new(entries, rng.random_bool(0.5).then_some((invented, 0)))
 }
 

@@ -30,7 +30,7 @@ pub struct Member {
     pub versions: super::ClassicVersions,
     fetcher: Fetcher,
     /// Owned partitions without a start position yet.
-    unplaced: BTreeSet<Tp>,
+    without_position: BTreeSet<Tp>,
     processed: BTreeMap<Tp, Position>,
     work: Duration,
     /// A commit of an earlier generation, to be sent again as if the network had delayed it.
@@ -49,7 +49,7 @@ impl Member {
             id: String::new(),
             generation: -1,
             owned: BTreeSet::new(),
-            unplaced: BTreeSet::new(),
+            without_position: BTreeSet::new(),
             processed: BTreeMap::new(),
             versions: plan.classic_versions,
             work: plan.work,
@@ -70,7 +70,7 @@ impl Member {
     /// Adds these partitions to the owned ones.
     pub fn assigned(&mut self, partitions: Vec<Tp>) {
         self.owned.extend(partitions.iter().cloned());
-        self.unplaced.extend(partitions.iter().cloned());
+        self.without_position.extend(partitions.iter().cloned());
         self.record(EventKind::Assigned {
             session: self.session,
             group: self.coordinator.group.clone(),
@@ -113,7 +113,7 @@ impl Member {
     fn forget(&mut self, partitions: &[Tp]) {
         for tp in partitions {
             self.owned.remove(tp);
-            self.unplaced.remove(tp);
+            self.without_position.remove(tp);
             self.processed.remove(tp);
             self.fetcher.forget(tp);
         }
@@ -136,11 +136,11 @@ impl Member {
     }
 
     /// Looks up start positions. Partitions without a result are tried again at the next call.
-    pub async fn place(&mut self) {
-        if self.unplaced.is_empty() {
+    pub async fn look_up_positions(&mut self) {
+        if self.without_position.is_empty() {
             return;
         }
-        let partitions: Vec<Tp> = self.unplaced.iter().cloned().collect();
+        let partitions: Vec<Tp> = self.without_position.iter().cloned().collect();
         let me = (self.id.as_str(), self.generation);
         let committed = match self.coordinator.committed(self.session, me, &partitions).await {
             Ok(committed) => committed,
@@ -154,7 +154,7 @@ impl Member {
             match begin {
                 Ok((offset, epoch)) => {
                     self.fetcher.go_to(&tp, offset, epoch);
-                    self.unplaced.remove(&tp);
+                    self.without_position.remove(&tp);
                 }
                 Err(why) => self.note(format_args!("beginning of {tp}: {why}")),
             }
@@ -163,7 +163,7 @@ impl Member {
 
     /// Polls, processes the records, and commits about half of the time.
     pub async fn work(&mut self) {
-        self.place().await;
+        self.look_up_positions().await;
         let mut worked = false;
         for (tp, found) in self.fetcher.poll().await {
             let session = self.session;

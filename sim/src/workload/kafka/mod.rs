@@ -34,10 +34,10 @@ mod session;
 mod share;
 mod transactional;
 
-pub(super) use batch::Identity;
+pub(super) use batch::ProducerIdentity;
 pub(super) use cluster::open;
 pub(super) use committed::CommittedReader;
-pub(super) use encode::{Fields, encode};
+pub(super) use encode::{RecordContent, encode};
 pub use invalid_producer::{INVALID_PRODUCER, KafkaInvalidProducer};
 pub use produce::KafkaProducer;
 pub use read::KafkaReader;
@@ -76,7 +76,7 @@ pub struct ClassicVersions {
 
 /// One client and its behaviour.
 #[derive(Clone, Debug)]
-pub enum KafkaUser {
+pub enum KafkaClient {
     Producer(KafkaProducer),
     InvalidProducer(KafkaInvalidProducer),
     Reader(KafkaReader),
@@ -86,17 +86,17 @@ pub enum KafkaUser {
     Consumer(KafkaMember),
 }
 
-impl KafkaUser {
+impl KafkaClient {
     /// Topic that a producer writes to.
     pub fn writes_to(&self) -> Option<&str> {
         match self {
-            KafkaUser::Producer(plan) => Some(&plan.topic),
+            KafkaClient::Producer(plan) => Some(&plan.topic),
             _ => None,
         }
     }
 
     pub fn reads(&self) -> bool {
-        !matches!(self, KafkaUser::Producer(_) | KafkaUser::InvalidProducer(_))
+        !matches!(self, KafkaClient::Producer(_) | KafkaClient::InvalidProducer(_))
     }
 
     /// Code that its process runs.
@@ -104,11 +104,11 @@ impl KafkaUser {
         software(async move |world| {
             let stop = stop.clone();
             match self.clone() {
-                KafkaUser::Producer(plan) => produce::produce(world, plan, stop).await,
-                KafkaUser::InvalidProducer(plan) => invalid_producer::produce(world, plan, stop).await,
-                KafkaUser::Reader(plan) => read::follow(world, plan, stop).await,
-                KafkaUser::Classic(plan) => classic::run_member(world, plan, stop).await,
-                KafkaUser::Consumer(plan) => consumer::run_member(world, plan, stop).await,
+                KafkaClient::Producer(plan) => produce::produce(world, plan, stop).await,
+                KafkaClient::InvalidProducer(plan) => invalid_producer::produce(world, plan, stop).await,
+                KafkaClient::Reader(plan) => read::follow(world, plan, stop).await,
+                KafkaClient::Classic(plan) => classic::run_member(world, plan, stop).await,
+                KafkaClient::Consumer(plan) => consumer::run_member(world, plan, stop).await,
             }
         })
     }

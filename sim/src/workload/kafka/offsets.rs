@@ -1,6 +1,6 @@
 //! Log start and end offsets, and committed offsets of a group.
 
-use super::cluster::{Cluster, Purpose};
+use super::cluster::{Cluster, ConnectionPurpose};
 use super::fetch::READ_COMMITTED;
 use crate::history::{EventKind, Outcome, Session, Tp};
 use kafka_protocol::error::ResponseError::{
@@ -32,7 +32,7 @@ const EARLIEST: i64 = -2;
 /// Reads the latest or earliest offset of a partition from its leader.
 ///
 /// # Errors
-/// The leader is unknown or did not answer; retry later.
+/// The leader is unknown or did not respond; retry later.
 pub async fn end_of(cluster: &Rc<Cluster>, tp: &Tp, latest: bool) -> Result<i64, String> {
     list_offset(cluster, tp, if latest { LATEST } else { EARLIEST }, 0).await
 }
@@ -62,13 +62,13 @@ async fn list_offset(
         .with_replica_id(BrokerId(-1))
         .with_isolation_level(isolation_level)
         .with_topics(vec![topic]);
-    let connection = cluster.broker(broker, Purpose::Data).await.map_err(|error| error.to_string());
+    let connection = cluster.broker(broker, ConnectionPurpose::Data).await.map_err(|error| error.to_string());
     let response = match connection {
         Ok(connection) => connection.call(7, &request, DEADLINE).await.map_err(|error| error.to_string()),
         Err(error) => Err(error),
     };
-    let answered = response.inspect_err(|_| cluster.refresh_soon())?;
-    let partition = answered.topics.first().and_then(|topic| topic.partitions.first());
+    let listed = response.inspect_err(|_| cluster.refresh_soon())?;
+    let partition = listed.topics.first().and_then(|topic| topic.partitions.first());
     match partition {
         Some(partition) if partition.error_code == 0 && partition.offset >= 0 => Ok(partition.offset),
         Some(partition) => {
@@ -100,7 +100,7 @@ pub struct Coordinator {
     cluster: Rc<Cluster>,
     /// The group, or the transactional id.
     pub group: Arc<str>,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     address: RefCell<Option<String>>,
 }
 
@@ -109,13 +109,13 @@ impl Coordinator {
         Coordinator {
             cluster: cluster.clone(),
             group: Arc::from(group),
-            purpose: Purpose::Coordination,
+            purpose: ConnectionPurpose::Coordination,
             address: RefCell::default(),
         }
     }
 
     pub fn of_transactions(cluster: &Rc<Cluster>, id: &str) -> Coordinator {
-        Coordinator { purpose: Purpose::Transactions, ..Coordinator::new(cluster, id) }
+        Coordinator { purpose: ConnectionPurpose::Transactions, ..Coordinator::new(cluster, id) }
     }
 
     /// Returns the present connection, and lets the next request open another one.
@@ -157,7 +157,7 @@ impl Coordinator {
 
     async fn find(&self) -> Result<String, RequestError> {
         let request = FindCoordinatorRequest::default()
-            .with_key_type(i8::from(self.purpose == Purpose::Transactions))
+            .with_key_type(i8::from(self.purpose == ConnectionPurpose::Transactions))
             .with_coordinator_keys(vec![text(&self.group)]);
         let not_sent = |why: String| RequestError::NotSent(format!("coordinator of {}: {why}", self.group));
         let response = self.cluster.call_any_broker(4, &request, DEADLINE).await;
@@ -306,15 +306,15 @@ fn outcome_of(codes: &[i16], asked: usize) -> Outcome<()> {
         FencedMemberEpoch,
     ];
     let refused = |code: &i16| refusals.iter().any(|error| error.code() == *code);
-    let told = || format!("codes {codes:?}");
+    let describe = || format!("codes {codes:?}");
     if codes.len() != asked {
-        Outcome::Unknown(told())
+        Outcome::Unknown(describe())
     } else if codes.iter().all(|code| *code == 0) {
         Outcome::Acknowledged(())
     } else if codes.iter().all(refused) {
-        Outcome::Failed(told())
+        Outcome::Failed(describe())
     } else {
-        Outcome::Unknown(told())
+        Outcome::Unknown(describe())
     }
 }
 

@@ -3,7 +3,7 @@
 //! cannot know are unknown.
 //!
 //! ```text
-//!   records ─▶ queue of a partition ─▶ window of at most five batches ─▶ sent in order, answered in order
+//!   records ─▶ queue of a partition ─▶ window of at most five batches ─▶ sent in order, responses in order
 //!                                             ▲                                │
 //!                                             └── not taken: again, the same ──┘   given up: next epoch, from 0
 //! ```
@@ -11,7 +11,7 @@
 //! lacks an earlier batch, it starts the next producer epoch with sequence 0. It does not resend a batch that
 //! may have been appended under the old epoch, because the broker would not recognize the duplicate.
 
-use super::batch::{Batch, Entry, Identity, SendResult};
+use super::batch::{Batch, Entry, ProducerIdentity, SendResult};
 use super::cluster::Cluster;
 use crate::history::{Acks, Attempt, EventKind, Outcome, Session, Tp};
 use crate::workload::Signal;
@@ -66,19 +66,19 @@ pub struct KafkaProducer {
     pub renumbers: bool,
 }
 
-struct Shared {
+struct ProducerState {
     world: ClientWorld,
     cluster: Rc<Cluster>,
     plan: KafkaProducer,
     session: Session,
     /// Identity of an idempotent producer, once the cluster has assigned one.
-    identity: RefCell<Option<Identity>>,
+    identity: RefCell<Option<ProducerIdentity>>,
     identity_lock: tokio::sync::Mutex<()>,
     closing: Cell<bool>,
 }
 
 struct Partition {
-    shared: Rc<Shared>,
+    shared: Rc<ProducerState>,
     tp: Tp,
     queue: RefCell<VecDeque<Entry>>,
     filled: Notify,
@@ -91,7 +91,7 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
     let cluster = Cluster::new(&world, &plan.bootstrap, std::slice::from_ref(&plan.topic));
     cluster.refresh_soon();
     let session = world.recorder.new_session();
-    let shared = Rc::new(Shared {
+    let shared = Rc::new(ProducerState {
         world: world.clone(),
         cluster,
         plan: plan.clone(),
@@ -113,7 +113,8 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
     let mut partition = 0;
     while !stop.is_set() {
         if plan.stays_after_timeout {
-            // Only a request of its own shows it a sick leader, so it must not leave a partition out for long.
+            // The producer notices a sick leader only through its own requests, so it must not skip a partition for
+            // long.
             partition = (partition + 1) % partitions.len();
         } else if rng.random_bool(0.3) {
             partition = rng.random_range(0..partitions.len());
@@ -149,7 +150,7 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
     world.recorder.record(&world.name, EventKind::Gone { session });
 }
 
-impl Shared {
+impl ProducerState {
     fn ended(&self, attempt: Attempt, outcome: Outcome<Option<i64>>) {
         self.world
             .recorder
@@ -161,7 +162,7 @@ impl Shared {
     }
 
     /// The producer's identity, requested once. `None` if it cannot be obtained now.
-    async fn identity(&self) -> Option<Identity> {
+    async fn identity(&self) -> Option<ProducerIdentity> {
         let _first = self.identity_lock.lock().await;
         let known = *self.identity.borrow();
         if known.is_some() {
@@ -170,7 +171,8 @@ impl Shared {
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         match self.cluster.call_any_broker(4, &request, TIMEOUT).await {
             Ok(response) if response.error_code == 0 => {
-                let identity = Identity { id: response.producer_id.0, epoch: response.producer_epoch };
+                let identity =
+                    ProducerIdentity { id: response.producer_id.0, epoch: response.producer_epoch };
                 *self.identity.borrow_mut() = Some(identity);
                 Some(identity)
             }
@@ -187,10 +189,10 @@ impl Shared {
 
     /// Starts the epoch after `of`, unless another partition has already done so. After the last epoch it
     /// drops the id and requests a new one.
-    fn next_epoch(&self, of: Identity) {
+    fn next_epoch(&self, of: ProducerIdentity) {
         let mut identity = self.identity.borrow_mut();
         if *identity == Some(of) {
-            *identity = of.epoch.checked_add(1).map(|epoch| Identity { epoch, ..of });
+            *identity = of.epoch.checked_add(1).map(|epoch| ProducerIdentity { epoch, ..of });
         }
     }
 }
@@ -199,7 +201,7 @@ impl Partition {
     async fn send(self: Rc<Self>) {
         let mut window: VecDeque<Batch> = VecDeque::new();
         // Identity and sequence number of the next new batch.
-        let mut next: Option<(Identity, i32)> = None;
+        let mut next: Option<(ProducerIdentity, i32)> = None;
         loop {
             if window.is_empty() && self.queue.borrow().is_empty() {
                 if self.shared.closing.get() {
@@ -246,7 +248,7 @@ impl Partition {
         }
     }
 
-    fn fill(&self, window: &mut VecDeque<Batch>, next: &mut Option<(Identity, i32)>) {
+    fn fill(&self, window: &mut VecDeque<Batch>, next: &mut Option<(ProducerIdentity, i32)>) {
         self.expire_queue();
         let mut queue = self.queue.borrow_mut();
         while window.len() < WINDOW && !queue.is_empty() {
@@ -284,7 +286,7 @@ impl Partition {
         for response in begun {
             results.push(match response.await {
                 Ok(response) => produced(&response)
-                    .map_or(SendResult::MaybeAppended, |partition| self.answered(partition)),
+                    .map_or(SendResult::MaybeAppended, |partition| self.result_of(partition)),
                 Err(RequestError::NotSent(_)) => SendResult::NotAppended,
                 Err(error) => {
                     self.shared.note(format_args!("produce to {}: {error}", self.tp));
@@ -295,7 +297,7 @@ impl Partition {
         results
     }
 
-    fn answered(&self, response: &PartitionProduceResponse) -> SendResult {
+    fn result_of(&self, response: &PartitionProduceResponse) -> SendResult {
         let leader = &response.current_leader;
         self.shared.cluster.learn_leader(&self.tp, leader.leader_id.0, leader.leader_epoch);
         self.has_timed_out.set(response.error_code == RequestTimedOut.code());
@@ -306,7 +308,7 @@ impl Partition {
     fn settle(
         &self,
         window: &mut VecDeque<Batch>,
-        next: &mut Option<(Identity, i32)>,
+        next: &mut Option<(ProducerIdentity, i32)>,
         results: Vec<SendResult>,
     ) -> bool {
         let now = Instant::now();
@@ -361,7 +363,12 @@ impl Partition {
         });
     }
 
-    fn begin_epoch(&self, window: &mut VecDeque<Batch>, next: &mut Option<(Identity, i32)>, of: Identity) {
+    fn begin_epoch(
+        &self,
+        window: &mut VecDeque<Batch>,
+        next: &mut Option<(ProducerIdentity, i32)>,
+        of: ProducerIdentity,
+    ) {
         self.shared.next_epoch(of);
         let identity = *self.shared.identity.borrow();
         let Some(identity) = identity else {

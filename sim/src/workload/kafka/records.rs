@@ -33,14 +33,18 @@ impl Read {
 }
 
 /// Next offset after the last complete batch, and that batch's leader epoch.
-pub type Next = Option<(i64, i32)>;
+pub type NextPosition = Option<(i64, i32)>;
 
 /// Decodes the records from offset `from` on, and returns where to continue. `aborted`: the first offset and the
 /// producer id of each aborted transaction. Their batches are skipped up to the next abort marker, as by Java's client.
 ///
 /// # Errors
 /// A malformed batch. A truncated batch at the end is not an error; the next fetch returns it whole.
-pub fn read(bytes: Bytes, from: i64, mut aborted: BTreeSet<(i64, i64)>) -> Result<(Vec<Read>, Next), String> {
+pub fn read(
+    bytes: Bytes,
+    from: i64,
+    mut aborted: BTreeSet<(i64, i64)>,
+) -> Result<(Vec<Read>, NextPosition), String> {
     let mut reads = Vec::new();
     let mut next = None;
     let mut skipped = BTreeSet::new();

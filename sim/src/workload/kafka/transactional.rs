@@ -1,4 +1,4 @@
-//! A transactional producer of either flow, with one request in flight.
+//! A transactional producer for either version of Kafka's transaction protocol, with one request in flight.
 //!
 //! | | Before KIP-890 | Version 2 |
 //! |---|---|---|
@@ -7,18 +7,18 @@
 //! | The epoch rises | on request (KIP-360) | with each EndTxn |
 //!
 //! An older client's batches and offsets name no transaction, so a late one would count in the next. Like Java's
-//! producer, this one therefore asks for a new epoch after such a request was left unanswered.
+//! producer, this one therefore asks for a new epoch after such a request got no response.
 
-use super::batch::{Identity, SendResult};
+use super::batch::{ProducerIdentity, SendResult};
 use super::cluster::{Cluster, is_retriable};
 use super::committed::cluster_of;
-use super::encode::{Fields, encode_transactional};
+use super::encode::{RecordContent, encode_transactional};
 use super::offsets::Coordinator;
-use crate::history::transactions::{COPIERS, Step, Transaction};
+use crate::history::transactions::{COPIERS, Transaction, TransactionStep};
 use crate::history::{Attempt, Outcome, Tp};
-use crate::workload::transactions::journal::{Journal, TransactionJournal};
-use crate::workload::transactions::script::{Ending, Late, Script, ScriptResult, Write};
-use crate::workload::transactions::{Common, Flow};
+use crate::workload::transactions::script::{LateRequest, Script, ScriptResult, TransactionEnd, Write};
+use crate::workload::transactions::session_history::{SessionHistory, TransactionHistory};
+use crate::workload::transactions::{ClientSettings, ProducerKind};
 use kafka_protocol::error::ResponseError::{
     ConcurrentTransactions, InvalidProducerEpoch, InvalidProducerIdMapping, InvalidTxnState, ProducerFenced,
     TransactionAbortable,
@@ -48,9 +48,9 @@ const PATIENCE: Duration = Duration::from_secs(8);
 const RETRY: Duration = Duration::from_millis(100);
 /// A batch that is less late than this arrives before the producer goes on.
 const BEFORE_NEXT_EPOCH: Duration = Duration::from_millis(100);
-const NO_IDENTITY: Identity = Identity { id: -1, epoch: -1 };
+const NO_IDENTITY: ProducerIdentity = ProducerIdentity { id: -1, epoch: -1 };
 
-/// The versions of the requests that differ between the flows.
+/// The versions of the requests that differ between the two versions of the protocol.
 #[derive(Clone, Copy, Debug)]
 struct Versions {
     init: i16,
@@ -67,14 +67,14 @@ struct LateEnd {
 }
 
 /// An encoded batch.
-struct Prepared {
+struct EncodedBatch {
     tp: Tp,
     attempts: Vec<Attempt>,
     request: ProduceRequest,
 }
 
 pub struct TransactionalProducer {
-    journal: Journal,
+    history: SessionHistory,
     cluster: Rc<Cluster>,
     coordinator: Coordinator,
     group: Coordinator,
@@ -82,7 +82,7 @@ pub struct TransactionalProducer {
     timeout: Duration,
     is_older: bool,
     versions: Versions,
-    identity: Identity,
+    identity: ProducerIdentity,
     sequences: BTreeMap<Tp, i32>,
     /// A batch or offsets of this epoch may still arrive, or a sequence number was left out.
     needs_epoch: bool,
@@ -129,19 +129,23 @@ fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
     codes.find(|code| *code != 0).unwrap_or(0)
 }
 
-impl Prepared {
+impl EncodedBatch {
     /// Sends the batch once. `None` if it got no response.
-    async fn send(&self, journal: &Journal, cluster: &Cluster, version: i16) -> Option<SendResult> {
+    async fn send(&self, history: &SessionHistory, cluster: &Cluster, version: i16) -> Option<SendResult> {
         let Some(connection) = cluster.leader_connection(&self.tp).await else {
             return Some(SendResult::NotAppended);
         };
         let response = connection.call(version, &self.request, DEADLINE).await.ok()?;
-        let answer = produced(&response)?;
-        cluster.learn_leader(&self.tp, answer.current_leader.leader_id.0, answer.current_leader.leader_epoch);
-        let result = SendResult::of(answer.error_code, answer.base_offset);
+        let partition_response = produced(&response)?;
+        cluster.learn_leader(
+            &self.tp,
+            partition_response.current_leader.leader_id.0,
+            partition_response.current_leader.leader_epoch,
+        );
+        let result = SendResult::of(partition_response.error_code, partition_response.base_offset);
         if let SendResult::Appended(Some(base)) = result {
             for (offset, attempt) in (base..).zip(&self.attempts) {
-                journal.step(Step::Written { attempt: *attempt, offset });
+                history.step(TransactionStep::Written { attempt: *attempt, offset });
             }
         }
         Some(result)
@@ -150,16 +154,21 @@ impl Prepared {
 
 impl TransactionalProducer {
     /// Takes over a transactional id. `None` if the cluster does not hand it out now.
-    pub(crate) async fn start(journal: &Journal, flow: Flow, id: &str, common: &Common) -> Option<Self> {
-        let cluster = cluster_of(journal, &common.kafka);
-        let is_older = flow == Flow::Older;
+    pub(crate) async fn start(
+        history: &SessionHistory,
+        producer_kind: ProducerKind,
+        id: &str,
+        client_settings: &ClientSettings,
+    ) -> Option<Self> {
+        let cluster = cluster_of(history, &client_settings.kafka);
+        let is_older = producer_kind == ProducerKind::Older;
         let mut producer = TransactionalProducer {
-            journal: journal.clone(),
+            history: history.clone(),
             coordinator: Coordinator::of_transactions(&cluster, id),
             group: Coordinator::new(&cluster, COPIERS),
             cluster,
             id: TransactionalId(text(id)),
-            timeout: common.timeout,
+            timeout: client_settings.timeout,
             is_older,
             versions: match is_older {
                 true => Versions { init: 4, produce: 9, offset_commit: 3, end: 3 },
@@ -186,14 +195,14 @@ impl TransactionalProducer {
                 true
             }
             Err(code) => {
-                self.journal.note(failure("InitProducerId", code));
+                self.history.note(failure("InitProducerId", code));
                 false
             }
         }
     }
 
     fn take_identity(&mut self, id: ProducerId, epoch: i16) {
-        (self.identity, self.needs_epoch) = (Identity { id: id.0, epoch }, false);
+        (self.identity, self.needs_epoch) = (ProducerIdentity { id: id.0, epoch }, false);
         self.sequences.clear();
     }
 
@@ -203,29 +212,29 @@ impl TransactionalProducer {
         script: &Script,
         before_end: impl Future<Output = ()>,
     ) -> ScriptResult {
-        let journal = self.journal.clone();
-        let steps = journal.begin();
+        let history = self.history.clone();
+        let steps = history.begin();
         let transaction = steps.transaction;
         let filled = self.fill(&steps, script).await;
         let is_whole = matches!(filled, Ok(None));
-        let held_back = filled.inspect_err(|why| journal.note(why)).ok().flatten();
+        let held_back = filled.inspect_err(|why| history.note(why)).ok().flatten();
         self.needs_epoch |= !is_whole;
         before_end.await;
-        if script.ending == Ending::Abandon {
+        if script.ending == TransactionEnd::Abandon {
             steps.abandon();
             return ScriptResult::Closed;
         }
-        let commit = is_whole && script.ending == Ending::Commit;
-        let is_late = script.late == Some(Late::End);
+        let commit = is_whole && script.ending == TransactionEnd::Commit;
+        let is_late = script.late == Some(LateRequest::End);
         let has_ended =
             steps.end(commit, self.end(transaction, commit, is_late)).await == Outcome::Acknowledged(());
-        if let (Some(batch), Some(Late::Batch(delay))) = (held_back, script.late) {
+        if let (Some(batch), Some(LateRequest::Batch(delay))) = (held_back, script.late) {
             let cluster = self.cluster.clone();
             let version = self.versions.produce;
             let sending = tokio::task::spawn_local(async move {
                 sleep(delay).await;
-                journal.step(Step::Late { transaction });
-                batch.send(&journal, &cluster, version).await;
+                history.step(TransactionStep::Late { transaction });
+                batch.send(&history, &cluster, version).await;
             });
             if delay < BEFORE_NEXT_EPOCH {
                 sending.await.expect("it neither panics nor is aborted");
@@ -240,21 +249,21 @@ impl TransactionalProducer {
     /// Sends the records and offsets of a script. Returns the batch that the script holds back, if any.
     async fn fill(
         &mut self,
-        steps: &TransactionJournal<'_>,
+        steps: &TransactionHistory<'_>,
         script: &Script,
-    ) -> Result<Option<Prepared>, String> {
+    ) -> Result<Option<EncodedBatch>, String> {
         let mut added = BTreeSet::new();
         for (number, write) in script.writes.iter().enumerate() {
             if self.is_older && added.insert(&write.tp) {
                 self.add_partition(&write.tp).await?;
             }
             let batch = self.prepare(steps, write);
-            if number + 1 == script.writes.len() && matches!(script.late, Some(Late::Batch(_))) {
+            if number + 1 == script.writes.len() && matches!(script.late, Some(LateRequest::Batch(_))) {
                 return Ok(Some(batch));
             }
             self.produce(&batch).await?;
             if let Some(LateEnd { transaction, connection, request }) = self.late_end.take() {
-                self.journal.step(Step::Late { transaction });
+                self.history.step(TransactionStep::Late { transaction });
                 // A client that has given up a connection does not see the response.
                 drop(connection.call(self.versions.end, &request, DEADLINE).await);
             }
@@ -285,26 +294,26 @@ impl TransactionalProducer {
         response.map(drop).map_err(|code| failure("AddPartitionsToTxn", code))
     }
 
-    fn prepare(&mut self, steps: &TransactionJournal<'_>, write: &Write) -> Prepared {
-        let world = &self.journal.world;
+    fn prepare(&mut self, steps: &TransactionHistory<'_>, write: &Write) -> EncodedBatch {
+        let world = &self.history.world;
         let tp = write.tp.clone();
         let timestamp_ms = world.clock.read_ms(world.recorder.now_us());
         let records: Vec<_> = write.items.iter().map(|item| steps.write(&tp, *item)).collect();
         let fields: Vec<_> =
-            records.iter().map(|(_, key, value)| Fields { timestamp_ms, key, value }).collect();
+            records.iter().map(|(_, key, value)| RecordContent { timestamp_ms, key, value }).collect();
         let sequence = self.sequences.entry(tp.clone()).or_default();
         let bytes = encode_transactional(&fields, self.identity, *sequence);
         *sequence += records.len() as i32;
         let request = requests::produce(&tp.topic, tp.partition, -1, bytes)
             .with_transactional_id(Some(self.id.clone()))
             .with_timeout_ms(PRODUCE_TIMEOUT_MS);
-        Prepared { tp, attempts: records.iter().map(|(attempt, ..)| *attempt).collect(), request }
+        EncodedBatch { tp, attempts: records.iter().map(|(attempt, ..)| *attempt).collect(), request }
     }
 
-    async fn produce(&mut self, batch: &Prepared) -> Result<(), String> {
+    async fn produce(&mut self, batch: &EncodedBatch) -> Result<(), String> {
         let until = Instant::now() + PATIENCE;
         while Instant::now() < until {
-            match batch.send(&self.journal, &self.cluster, self.versions.produce).await {
+            match batch.send(&self.history, &self.cluster, self.versions.produce).await {
                 Some(SendResult::Appended(_)) => return Ok(()),
                 Some(SendResult::NotAppended | SendResult::MaybeAppended) => {}
                 Some(refusal) => return Err(format!("{} refuses a batch: {refusal:?}", batch.tp)),

@@ -6,8 +6,8 @@
 //!
 //! Besides the faults of the run, the workers have [`Mishaps`] of their own.
 //!
-//! Not covered: beside a link, workers are killed before their cluster closes. Workers that start in the copy are
-//! checked only for lost, invented, aborted and early jobs. At most one clock jumps. A Kafka member acknowledges in
+//! Not covered: with linked clusters, workers are killed before their cluster closes. Workers that start in the copy
+//! are checked only for lost, invented, aborted and early jobs. At most one clock jumps. A Kafka member acknowledges in
 //! separate requests. Only new jobs must arrive within 2 s. Those from the fault phase have 30 s to be finished, and up
 //! to 60 s more for clock error.
 
@@ -34,7 +34,7 @@ const LOCKS_MAX: usize = 100;
 
 /// The ways in which [`TOPIC`] may lose records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeping {
+pub enum TopicKind {
     Durable,
     /// Retention deletes old segments.
     Short,
@@ -62,7 +62,7 @@ pub struct Mishaps {
 #[derive(Clone, Debug)]
 pub struct QueuePlan {
     pub groups: Vec<GroupSettings>,
-    pub keeping: Keeping,
+    pub keeping: TopicKind,
     pub has_delays: bool,
     pub has_transactions: bool,
     /// Whether producers now and then send more jobs than a group may lock.
@@ -81,7 +81,7 @@ pub fn partitions() -> impl Iterator<Item = Tp> {
 
 impl QueuePlan {
     pub fn draw(seed: Seed) -> QueuePlan {
-        use Keeping::{Compacted, Durable, Fragile, Short};
+        use TopicKind::{Compacted, Durable, Fragile, Short};
         let rng = &mut seed.fork("plan").rng();
         let names = ["senders", "auditors"].into_iter().take(one_of(rng, &[1, 1, 1, 2]));
         let groups = names.map(|name| GroupSettings {
@@ -121,16 +121,16 @@ impl QueuePlan {
         let mut configs = vec![("segment.bytes", "4096")];
         configs.extend(self.has_delays.then_some(("delivery.delay.max.ms", "86400000")));
         match self.keeping {
-            Keeping::Durable => {}
-            Keeping::Short => {
+            TopicKind::Durable => {}
+            TopicKind::Short => {
                 settings.retention_bytes = Some(RETENTION_BYTES);
                 configs.push(("retention.bytes", &retention));
             }
-            Keeping::Compacted => {
+            TopicKind::Compacted => {
                 settings.compacted = true;
                 configs.extend([("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.1")]);
             }
-            Keeping::Fragile => {
+            TopicKind::Fragile => {
                 (settings.replication, settings.min_insync, settings.unclean_elections) = (2, 1, true);
                 configs.extend([("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")]);
             }
@@ -163,22 +163,22 @@ pub fn configs_of(group: &GroupSettings) -> BTreeMap<String, String> {
 
 /// One client's part of the history.
 #[derive(Clone, Debug)]
-pub struct Journal {
+pub struct SessionHistory {
     recorder: Recorder,
     name: Arc<str>,
     session: Session,
 }
 
-impl Journal {
-    pub fn new(recorder: &Recorder, name: &str) -> Journal {
-        Journal { recorder: recorder.clone(), name: name.into(), session: recorder.new_session() }
+impl SessionHistory {
+    pub fn new(recorder: &Recorder, name: &str) -> SessionHistory {
+        SessionHistory { recorder: recorder.clone(), name: name.into(), session: recorder.new_session() }
     }
 
     /// Begins a session with random streams of its own.
-    fn begin(world: &ClientWorld) -> (Journal, ClientWorld) {
-        let journal = Journal::new(&world.recorder, &world.name);
-        let seed = world.seed.nth(journal.session.0);
-        (journal, ClientWorld { seed, ..world.clone() })
+    fn begin(world: &ClientWorld) -> (SessionHistory, ClientWorld) {
+        let history = SessionHistory::new(&world.recorder, &world.name);
+        let seed = world.seed.nth(history.session.0);
+        (history, ClientWorld { seed, ..world.clone() })
     }
 
     fn step(&self, step: QueueStep) {

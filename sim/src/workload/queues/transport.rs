@@ -21,9 +21,9 @@ pub enum Transport {
     Kafka(Box<ShareConsumer>),
 }
 
-/// The name by which a worker acknowledges a delivery.
+/// Identifies a delivery in a worker's acknowledgement.
 #[derive(Clone, Debug)]
-pub enum Handle {
+pub enum AcknowledgeHandle {
     Receipt(Receipt),
     /// `fetch` is the number of the request that got the record.
     Member {
@@ -52,7 +52,7 @@ impl Transport {
         group: &str,
         most: usize,
         wait: Duration,
-    ) -> Result<Vec<(Delivery, Handle)>, String> {
+    ) -> Result<Vec<(Delivery, AcknowledgeHandle)>, String> {
         match self {
             Transport::Sdk(client) => {
                 let options = ReceiveOptions::default().max_records(most).max_wait(wait);
@@ -60,7 +60,7 @@ impl Transport {
                     client.receive(TOPIC, group, options).await.map_err(|error| error.to_string())?;
                 let all = locked.into_iter().map(|it| {
                     let delivery = delivery_of(&it.receipt, it.record.value.as_deref(), it.deliveries);
-                    (delivery, Handle::Receipt(it.receipt))
+                    (delivery, AcknowledgeHandle::Receipt(it.receipt))
                 });
                 Ok(all.collect())
             }
@@ -76,16 +76,17 @@ impl Transport {
             }
             Transport::Kafka(consumer) => {
                 let (fetch, deliveries) = consumer.fetch(most, wait).await?;
-                let with_handle = |it: Delivery| (it.clone(), Handle::Member { offset: it.offset, fetch });
+                let with_handle =
+                    |it: Delivery| (it.clone(), AcknowledgeHandle::Member { offset: it.offset, fetch });
                 Ok(deliveries.into_iter().map(with_handle).collect())
             }
         }
     }
 
     /// Whether an acknowledgement could only mean this delivery.
-    pub fn can_name(&self, handle: &Handle) -> bool {
+    pub fn can_name(&self, handle: &AcknowledgeHandle) -> bool {
         match (self, handle) {
-            (Transport::Kafka(consumer), Handle::Member { offset, fetch }) => {
+            (Transport::Kafka(consumer), AcknowledgeHandle::Member { offset, fetch }) => {
                 consumer.last_fetch_of(*offset) == Some(*fetch)
             }
             _ => true,
@@ -93,13 +94,17 @@ impl Transport {
     }
 
     /// Returns the outcome of each decision.
-    pub async fn acknowledge(&mut self, group: &str, decisions: &[(Handle, Decision)]) -> Vec<Outcome<()>> {
+    pub async fn acknowledge(
+        &mut self,
+        group: &str,
+        decisions: &[(AcknowledgeHandle, Decision)],
+    ) -> Vec<Outcome<()>> {
         let mut receipts = Vec::new();
         let mut offsets = std::collections::BTreeMap::new();
         for (handle, decision) in decisions.iter().cloned() {
             match handle {
-                Handle::Receipt(receipt) => receipts.push((receipt, decision)),
-                Handle::Member { offset, .. } => _ = offsets.insert(offset, decision),
+                AcknowledgeHandle::Receipt(receipt) => receipts.push((receipt, decision)),
+                AcknowledgeHandle::Member { offset, .. } => _ = offsets.insert(offset, decision),
             }
         }
         let of_all = match self {
@@ -153,11 +158,14 @@ fn for_http((receipt, decision): &(Receipt, Decision)) -> Value {
     item
 }
 
-fn event_of(event: &Value) -> (Delivery, Handle) {
+fn event_of(event: &Value) -> (Delivery, AcknowledgeHandle) {
     let receipt: Receipt =
         event["receipt"].as_str().and_then(|it| it.parse().ok()).expect("it has a receipt");
     let count = event["deliveryCount"].as_u64().expect("it has a count") as u32;
-    (delivery_of(&receipt, event["value"].as_str().map(str::as_bytes), count), Handle::Receipt(receipt))
+    (
+        delivery_of(&receipt, event["value"].as_str().map(str::as_bytes), count),
+        AcknowledgeHandle::Receipt(receipt),
+    )
 }
 
 fn outcome_of_result(result: &Value) -> Outcome<()> {

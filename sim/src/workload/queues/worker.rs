@@ -1,7 +1,7 @@
 //! The workers. A process has one for each group; with Kafka's protocol, one for each partition of it.
 
-use super::transport::{Handle, REASON, Transport, delivery_of, outcome_of_sdk};
-use super::{Journal, LOCKS_MAX, Mishaps, QueuePlan, TOPIC, one_of, partitions};
+use super::transport::{AcknowledgeHandle, REASON, Transport, delivery_of, outcome_of_sdk};
+use super::{LOCKS_MAX, Mishaps, QueuePlan, SessionHistory, TOPIC, one_of, partitions};
 use crate::history::Tp;
 use crate::history::queues::{Decision, Delivery, GroupSettings, Protocol, QueueStep};
 use crate::workload::Signal;
@@ -38,10 +38,10 @@ impl Workers {
             let mut workers = Vec::new();
             for &group in &settings.plan.groups {
                 for tp in partitions().take(if protocol == Protocol::Kafka { usize::MAX } else { 1 }) {
-                    let (journal, world) = Journal::begin(&world);
+                    let (history, world) = SessionHistory::begin(&world);
                     let rng = world.seed.fork("worker").rng();
                     workers
-                        .push(Worker { settings: &settings, group, protocol, journal, rng }.run(world, tp));
+                        .push(Worker { settings: &settings, group, protocol, history, rng }.run(world, tp));
                 }
             }
             join_all(workers).await;
@@ -53,15 +53,15 @@ struct Worker<'a> {
     settings: &'a Workers,
     group: GroupSettings,
     protocol: Protocol,
-    journal: Journal,
+    history: SessionHistory,
     rng: StdRng,
 }
 
 /// A delivery that awaits a decision.
-struct Task {
+struct PendingDelivery {
     call: u64,
     delivery: Delivery,
-    handle: Handle,
+    handle: AcknowledgeHandle,
     due: Instant,
 }
 
@@ -79,7 +79,7 @@ impl Worker<'_> {
                 let client = connect();
                 loop {
                     if let Err(error) = self.take_jobs(&client).await {
-                        self.journal.note(error);
+                        self.history.note(error);
                         sleep(RETRY).await;
                     }
                 }
@@ -92,29 +92,33 @@ impl Worker<'_> {
     }
 
     /// Receives once, and sends the decisions that are due.
-    async fn take_turn(&mut self, transport: &mut Transport, tasks: &mut Vec<Task>) {
+    async fn take_turn(&mut self, transport: &mut Transport, tasks: &mut Vec<PendingDelivery>) {
         let until_due = tasks.iter().map(|task| task.due.saturating_duration_since(Instant::now()));
         let wait = until_due.fold(self.settings.wait, Duration::min);
         let most = one_of(&mut self.rng, &[1, 3, 10, 2 * LOCKS_MAX]);
-        let asked_us = self.journal.recorder.now_us();
+        let asked_us = self.history.recorder.now_us();
         let received = transport.receive(self.group.name, most, wait).await;
         if let Err(error) = &received {
-            self.journal.note(error);
+            self.history.note(error);
             sleep(RETRY).await;
         }
         let mishaps = self.mishaps();
         let mut prompt = Vec::new();
         for (delivery, handle) in received.unwrap_or_default() {
-            let task =
-                Task { call: self.received(&delivery, asked_us), delivery, handle, due: Instant::now() };
+            let task = PendingDelivery {
+                call: self.received(&delivery, asked_us),
+                delivery,
+                handle,
+                due: Instant::now(),
+            };
             if self.rng.random_bool(mishaps.stall) {
-                tasks.push(Task { due: task.due + self.stall(), ..task });
+                tasks.push(PendingDelivery { due: task.due + self.stall(), ..task });
             } else if !self.rng.random_bool(mishaps.forget) {
                 prompt.push(task);
             }
         }
-        // Late decisions go apart, because Kafka's protocol refuses all of a request or none.
-        let late: Vec<Task> = tasks.extract_if(.., |task| task.due <= Instant::now()).collect();
+        // Late decisions are sent separately, because Kafka's protocol refuses all of a request or none.
+        let late: Vec<PendingDelivery> = tasks.extract_if(.., |task| task.due <= Instant::now()).collect();
         tasks.extend(self.acknowledge(transport, prompt, 0.0).await);
         let renewals =
             if self.protocol == Protocol::Kafka || self.settings.calm.is_set() { 0.0 } else { 0.4 };
@@ -125,9 +129,9 @@ impl Worker<'_> {
     async fn acknowledge(
         &mut self,
         transport: &mut Transport,
-        mut tasks: Vec<Task>,
+        mut tasks: Vec<PendingDelivery>,
         renewals: f64,
-    ) -> Vec<Task> {
+    ) -> Vec<PendingDelivery> {
         tasks.retain(|task| transport.can_name(&task.handle));
         if tasks.is_empty() {
             return tasks;
@@ -137,17 +141,17 @@ impl Worker<'_> {
         for task in &tasks {
             let decision =
                 if self.rng.random_bool(renewals) { Decision::Renew } else { self.decide(&task.delivery) };
-            self.journal.step(QueueStep::Acknowledge { call: task.call, decision });
+            self.history.step(QueueStep::Acknowledge { call: task.call, decision });
             decisions.push((task.handle.clone(), decision));
         }
         let outcomes = transport.acknowledge(self.group.name, &decisions).await;
         assert_eq!(outcomes.len(), tasks.len(), "each acknowledgement has a result");
         let repeat = self.mishaps().repeat;
         for ((task, (_, decision)), outcome) in tasks.into_iter().zip(decisions).zip(outcomes) {
-            self.journal.step(QueueStep::Acknowledged { call: task.call, decision, outcome });
+            self.history.step(QueueStep::Acknowledged { call: task.call, decision, outcome });
             if decision == Decision::Renew || self.rng.random_bool(repeat) {
                 let pause = if self.rng.random_bool(0.3) { Duration::ZERO } else { self.stall() };
-                again.push(Task { due: Instant::now() + pause, ..task });
+                again.push(PendingDelivery { due: Instant::now() + pause, ..task });
             }
         }
         again
@@ -156,7 +160,7 @@ impl Worker<'_> {
     /// Opens a `Queue`, and takes some batches of jobs from it.
     async fn take_jobs(&mut self, client: &Client) -> Result<()> {
         // A call may return records that an earlier one has asked for.
-        let asked_us = self.journal.recorder.now_us();
+        let asked_us = self.history.recorder.now_us();
         let mut queue = client.queue(TOPIC, self.group.name).await?;
         for _ in 0..self.rng.random_range(1..12) {
             let next = queue.next_batch(self.rng.random_range(1..=4));
@@ -167,17 +171,17 @@ impl Worker<'_> {
                 let mishaps = self.mishaps();
                 let work = if self.rng.random_bool(mishaps.stall) { self.stall() } else { Duration::ZERO };
                 let decision = (!self.rng.random_bool(mishaps.forget)).then(|| self.decide(&delivery));
-                tokio::task::spawn_local(finish(self.journal.clone(), call, job, work, decision));
+                tokio::task::spawn_local(finish(self.history.clone(), call, job, work, decision));
             }
         }
         Ok(())
     }
 
     fn received(&self, delivery: &Delivery, asked_us: u64) -> u64 {
-        let call = self.journal.recorder.new_call();
+        let call = self.history.recorder.new_call();
         let group = self.group.name;
         let protocol = self.protocol;
-        self.journal.step(QueueStep::Received {
+        self.history.step(QueueStep::Received {
             call,
             group,
             protocol,
@@ -211,10 +215,10 @@ impl Worker<'_> {
 }
 
 /// Works on a job, and ends it. Without a decision it is dropped, which releases it.
-async fn finish(journal: Journal, call: u64, job: Job, work: Duration, decision: Option<Decision>) {
+async fn finish(history: SessionHistory, call: u64, job: Job, work: Duration, decision: Option<Decision>) {
     sleep(work).await;
     let sent = decision.unwrap_or(Decision::Release { delay_ms: None });
-    journal.step(QueueStep::Acknowledge { call, decision: sent });
+    history.step(QueueStep::Acknowledge { call, decision: sent });
     let result = match decision {
         None => return,
         Some(Decision::Accept) => job.accept().await,
@@ -223,5 +227,5 @@ async fn finish(journal: Journal, call: u64, job: Job, work: Duration, decision:
         Some(Decision::Release { delay_ms: Some(ms) }) => job.release_after(Duration::from_millis(ms)).await,
         Some(Decision::Renew) => unreachable!("a job renews its own lock"),
     };
-    journal.step(QueueStep::Acknowledged { call, decision: sent, outcome: outcome_of_sdk(result) });
+    history.step(QueueStep::Acknowledged { call, decision: sent, outcome: outcome_of_sdk(result) });
 }

@@ -1,7 +1,7 @@
 //! Clients of the schema registry. *Registrars* register, delete, import, change settings and read, each request at
 //! a node of their choice. A *writer* registers schemas and at once writes their ids to a topic that checks them.
 
-mod caller;
+mod client;
 mod registrar;
 mod writer;
 
@@ -12,7 +12,7 @@ use crate::run::WorkCounters;
 use crate::run_plan::TopicPlan;
 use crate::seeds::Seed;
 use crate::world::{ClientSoftware, software};
-use caller::{Caller, Recent};
+use client::{RecentRegistrations, RegistryClient};
 use rand::RngExt;
 use std::time::Duration;
 
@@ -72,19 +72,19 @@ impl RegistryPlan {
     /// The code of all clients by host name. `bootstrap`: the addresses of all nodes.
     pub fn clients(&self, bootstrap: &str, pace: Pace, stop: &Signal) -> Vec<(String, ClientSoftware)> {
         let mut rng = self.seed.fork("clients").rng();
-        let recent = Recent::default();
+        let recent = RecentRegistrations::default();
         let mut client = |writes: bool| -> ClientSoftware {
             let pause = pace.pause(Duration::from_millis(rng.random_range(150..450)));
             let bootstrap = bootstrap.to_owned();
             let recent = recent.clone();
             let stop = stop.clone();
             software(async move |world| {
-                let caller = Caller::new(world, &bootstrap, recent.clone());
+                let registry_client = RegistryClient::new(world, &bootstrap, recent.clone());
                 match writes {
-                    true => writer::write(&caller, &bootstrap, pause, &stop).await,
-                    false => registrar::work(&caller, pause, &stop).await,
+                    true => writer::write(&registry_client, &bootstrap, pause, &stop).await,
+                    false => registrar::work(&registry_client, pause, &stop).await,
                 }
-                caller.leave();
+                registry_client.leave();
             })
         };
         let mut clients = vec![(format!("{NAME}writer"), client(true))];

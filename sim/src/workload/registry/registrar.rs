@@ -1,6 +1,6 @@
 //! A client that changes and reads the registry, often with two requests at once.
 
-use super::caller::Caller;
+use super::client::RegistryClient;
 use crate::history::registry::{
     DEFAULT_CONTEXT, Entry, Field, GLOBAL_CONTEXT, Import, Lookup, PARTS, RecordName, Request, Subject,
     TinySchema,
@@ -23,13 +23,14 @@ const LEVELS: [&str; 7] =
     ["NONE", "BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE"];
 
 struct Registrar<'a> {
-    caller: &'a Caller,
+    registry_client: &'a RegistryClient,
     rng: StdRng,
 }
 
 /// Works until the run stops. `pause`: mean time between two actions.
-pub async fn work(caller: &Caller, pause: Duration, stop: &Signal) {
-    let mut registrar = Registrar { caller, rng: caller.world.seed.fork("registrar").rng() };
+pub async fn work(registry_client: &RegistryClient, pause: Duration, stop: &Signal) {
+    let mut registrar =
+        Registrar { registry_client, rng: registry_client.world.seed.fork("registrar").rng() };
     while !stop.is_set() {
         registrar.act().await;
         tokio::time::sleep(pause.mul_f64(registrar.rng.random_range(0.0..2.0))).await;
@@ -49,32 +50,35 @@ fn draw_schema(rng: &mut StdRng, name: RecordName) -> TinySchema {
 impl Registrar<'_> {
     /// Returns `None` where a step failed that later ones need.
     async fn act(&mut self) -> Option<()> {
-        let caller = self.caller;
+        let registry_client = self.registry_client;
         let context = if self.rng.random_bool(0.8) { DEFAULT_CONTEXT } else { OTHER_CONTEXT };
-        let subject =
-            Subject::new(context, &format!("orders-{}", caller.world.recorder.now_us() / SUBJECT_US));
+        let subject = Subject::new(
+            context,
+            &format!("orders-{}", registry_client.world.recorder.now_us() / SUBJECT_US),
+        );
         let schema = draw_schema(&mut self.rng, RecordName::Order);
         match self.rng.random_range(0..20) {
-            0..4 => self.read(caller.register(&subject, schema).await?).await,
+            0..4 => self.read(registry_client.register(&subject, schema).await?).await,
             4..8 => {
                 let other = draw_schema(&mut self.rng, RecordName::Order);
-                join(caller.register(&subject, schema), caller.register(&subject, other)).await;
+                join(registry_client.register(&subject, schema), registry_client.register(&subject, other))
+                    .await;
             }
             8..10 => {
                 let level = self.level_change(&subject);
-                join(caller.call(level), caller.register(&subject, schema)).await;
+                join(registry_client.call(level), registry_client.register(&subject, schema)).await;
             }
             // The largest id ceases to exist.
-            10..12 => self.delete(caller.register(&subject, schema).await?, true).await,
+            10..12 => self.delete(registry_client.register(&subject, schema).await?, true).await,
             12 => {
-                let known = caller.recent.choose(&mut self.rng)?;
+                let known = registry_client.recent.choose(&mut self.rng)?;
                 let permanent = self.rng.random_bool(0.5);
                 self.delete(known, permanent).await;
             }
             13..15 => self.refer(&subject, schema).await?,
             15..17 => self.import(context).await,
             _ => {
-                let known = caller.recent.choose(&mut self.rng)?;
+                let known = registry_client.recent.choose(&mut self.rng)?;
                 self.read(known).await;
             }
         }
@@ -92,8 +96,8 @@ impl Registrar<'_> {
             (1, _) => Lookup::Latest,
             _ => Lookup::Version(known.version),
         };
-        let by_id = self.caller.call(Request::Read { subject: by_id, by: Lookup::Id(known.id) });
-        join(by_id, self.caller.call(Request::Read { subject: known.subject, by })).await;
+        let by_id = self.registry_client.call(Request::Read { subject: by_id, by: Lookup::Id(known.id) });
+        join(by_id, self.registry_client.call(Request::Read { subject: known.subject, by })).await;
     }
 
     fn level_change(&mut self, subject: &Subject) -> Request {
@@ -113,18 +117,18 @@ impl Registrar<'_> {
         }
         let version = self.rng.random_bool(0.85).then_some(known.version);
         let request = |permanent| Request::Delete { subject: known.subject.clone(), version, permanent };
-        self.caller.call(request(false)).await;
+        self.registry_client.call(request(false)).await;
         if permanent {
-            self.caller.call(request(true)).await;
+            self.registry_client.call(request(true)).await;
         }
     }
 
     /// Registers a part and a schema that refers to it. Half of the time the part is deleted meanwhile.
     async fn refer(&mut self, subject: &Subject, schema: TinySchema) -> Option<()> {
-        let caller = self.caller;
+        let registry_client = self.registry_client;
         let parts = Subject::new(&subject.context, PARTS);
-        let part = caller.register(&parts, draw_schema(&mut self.rng, RecordName::Part)).await?;
-        let whole = caller.register(subject, TinySchema { part: Some(part.version), ..schema });
+        let part = registry_client.register(&parts, draw_schema(&mut self.rng, RecordName::Part)).await?;
+        let whole = registry_client.register(subject, TinySchema { part: Some(part.version), ..schema });
         match self.rng.random_bool(0.5) {
             true => drop(join(whole, self.delete(part, true)).await),
             false => self.read(whole.await?).await,
@@ -140,7 +144,7 @@ impl Registrar<'_> {
         let schema = TinySchema { tag: version as u16, ..drawn };
         let import = Some(Import { id: 3 * version * version, version });
         let imports = self.rng.random_bool(0.9);
-        self.caller.call(Request::SetMode { subject: subject.clone(), imports }).await;
-        self.caller.call(Request::Register { subject, schema, import }).await;
+        self.registry_client.call(Request::SetMode { subject: subject.clone(), imports }).await;
+        self.registry_client.call(Request::Register { subject, schema, import }).await;
     }
 }

@@ -1,9 +1,11 @@
 //! A client that registers a schema at one node and at once writes its id, usually to another. It also writes wrong
 //! ids.
 
-use super::caller::Caller;
+use super::client::RegistryClient;
 use super::{PARTITIONS, TOPIC};
-use crate::history::registry::{DEFAULT_CONTEXT, Field, RecordName, Reply, Request, Subject, TinySchema};
+use crate::history::registry::{
+    DEFAULT_CONTEXT, Field, RecordName, RegistryResponse, Request, Subject, TinySchema,
+};
 use crate::history::{Acks, EventKind, Outcome, Session, Tp};
 use crate::workload::produce::value_of;
 use crate::workload::{Signal, outcome_of};
@@ -23,58 +25,59 @@ struct Sender {
 }
 
 /// Works until the run stops. `pause`: mean time between two registrations.
-pub async fn write(caller: &Caller, bootstrap: &str, pause: Duration, stop: &Signal) {
-    let mut rng = caller.world.seed.fork("writer").rng();
-    let client = caller.world.sdk(bootstrap).build().expect("the options are usable");
-    let [right, wrong] = [true, false].map(|registered| Sender::new(caller, &client, registered, &mut rng));
+pub async fn write(registry_client: &RegistryClient, bootstrap: &str, pause: Duration, stop: &Signal) {
+    let mut rng = registry_client.world.seed.fork("writer").rng();
+    let client = registry_client.world.sdk(bootstrap).build().expect("the options are usable");
+    let [right, wrong] =
+        [true, false].map(|registered| Sender::new(registry_client, &client, registered, &mut rng));
     let subject = Subject::new(DEFAULT_CONTEXT, &format!("{TOPIC}-key"));
     let mut ids = Vec::new();
     while !stop.is_set() {
         let schema =
             TinySchema { name: RecordName::Key, fields: [Field::Optional; 3], tag: rng.random(), part: None };
-        ids.extend(caller.register(&subject, schema).await.map(|entry| entry.id));
+        ids.extend(registry_client.register(&subject, schema).await.map(|entry| entry.id));
         // The newest id first. Records with older ones must not overtake it while its node catches up.
         for id in ids.iter().rev().take(3) {
-            right.send(caller, Some(*id), &mut rng).await;
+            right.send(registry_client, Some(*id), &mut rng).await;
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..3))).await;
         }
-        let of_another_subject = caller.recent.choose(&mut rng).filter(|entry| {
+        let of_another_subject = registry_client.recent.choose(&mut rng).filter(|entry| {
             // Another context has its own ids.
             entry.subject.context == subject.context
                 && entry.schema.is_some_and(|schema| schema.name == RecordName::Order)
         });
         let id = of_another_subject.map(|entry| entry.id).or(rng.random_bool(0.7).then_some(UNUSED_ID));
-        wrong.send(caller, id, &mut rng).await;
+        wrong.send(registry_client, id, &mut rng).await;
         tokio::time::sleep(pause.mul_f64(rng.random_range(0.0..4.0))).await;
     }
     for Sender { producer, session, .. } in [right, wrong] {
         // Everything in flight ends within the delivery timeout.
         if let Err(error) = producer.close().await {
-            caller.world.recorder.note(&caller.world.name, format_args!("close: {error}"));
+            registry_client.world.recorder.note(&registry_client.world.name, format_args!("close: {error}"));
         }
-        caller.record(EventKind::Gone { session });
+        registry_client.record(EventKind::Gone { session });
     }
 }
 
 impl Sender {
-    fn new(caller: &Caller, client: &Client, registered: bool, rng: &mut StdRng) -> Sender {
+    fn new(registry_client: &RegistryClient, client: &Client, registered: bool, rng: &mut StdRng) -> Sender {
         let compression = if rng.random_bool(0.5) { Compression::Lz4 } else { Compression::None };
         let producer = client.producer().compression(compression).linger(Duration::ZERO);
         let producer =
             producer.delivery_timeout(Duration::from_secs(20)).build().expect("the options are usable");
-        Sender { producer, session: caller.world.recorder.new_session(), registered }
+        Sender { producer, session: registry_client.world.recorder.new_session(), registered }
     }
 
     /// Sends a record whose key has this id, or none. Its outcome is recorded when it is known.
-    async fn send(&self, caller: &Caller, id: Option<u32>, rng: &mut StdRng) {
+    async fn send(&self, registry_client: &RegistryClient, id: Option<u32>, rng: &mut StdRng) {
         let session = self.session;
-        let attempt = caller.world.recorder.new_attempt();
+        let attempt = registry_client.world.recorder.new_attempt();
         let partition = rng.random_range(0..PARTITIONS);
         let key = id.map_or(b"no id".to_vec(), |id| [&[0][..], &id.to_be_bytes()].concat());
         let record = Record::to(TOPIC).partition(partition).key(key).value(value_of(attempt, 40));
-        let call = caller.begin(Request::Write { attempt, id, registered: self.registered });
+        let call = registry_client.begin(Request::Write { attempt, id, registered: self.registered });
         let tp = Tp::new(TOPIC, partition);
-        caller.record(EventKind::Send {
+        registry_client.record(EventKind::Send {
             session,
             attempt,
             tp,
@@ -84,14 +87,14 @@ impl Sender {
             key: None,
         });
         let sent = self.producer.send(record).await;
-        let world = caller.world.clone();
-        let caller_session = caller.session;
+        let world = registry_client.world.clone();
+        let registry_session = registry_client.session;
         tokio::task::spawn_local(async move {
             let delivered = async { sent?.await }.await;
-            let reply = match &delivered {
-                Ok(_) => Outcome::Acknowledged(Reply::Done),
+            let response = match &delivered {
+                Ok(_) => Outcome::Acknowledged(RegistryResponse::Done),
                 Err(error) if error.code() == Some(ErrorCode::InvalidRecord) => {
-                    Outcome::Acknowledged(Reply::InvalidRecord(error.to_string()))
+                    Outcome::Acknowledged(RegistryResponse::InvalidRecord(error.to_string()))
                 }
                 Err(error) => outcome_of(error),
             };
@@ -100,7 +103,7 @@ impl Sender {
             world.recorder.record(&world.name, EventKind::Sent { session, attempt, outcome });
             world.recorder.record(
                 &world.name,
-                EventKind::RegistryAnswer { session: caller_session, call, outcome: reply },
+                EventKind::RegistryAnswer { session: registry_session, call, outcome: response },
             );
         });
     }

@@ -2,9 +2,9 @@
 //! transaction also commits its positions. After one that is not known to be committed, it reads them back.
 
 use super::producer::Producers;
-use super::reader::{Kind, Reader};
-use super::script::{Item, Script, Write};
-use super::{COPIES, Common, Flow, ORDERS, partitions_of};
+use super::reader::{Reader, ReaderKind};
+use super::script::{Script, ScriptRecord, Write};
+use super::{COPIES, ClientSettings, ORDERS, ProducerKind, partitions_of};
 use crate::history::Tp;
 use crate::world::ClientWorld;
 use rand::RngExt;
@@ -14,14 +14,18 @@ use tokio::time::sleep;
 /// Most records of one batch, which must fit into a segment.
 const BATCH_RECORDS: usize = 6;
 
-pub async fn copy(world: ClientWorld, flow: Flow, common: &Common) {
+pub async fn copy(world: ClientWorld, producer_kind: ProducerKind, client_settings: &ClientSettings) {
     let mut rng = world.seed.fork("copier").rng();
-    let kind = if flow == Flow::Sdk { Kind::Sdk } else { Kind::Kafka { rack: String::new() } };
-    let mut reader = Reader::new(&world, &kind, partitions_of(&[ORDERS]), common);
-    let mut producers = Producers::new(&world, flow, false, common);
+    let kind = if producer_kind == ProducerKind::Sdk {
+        ReaderKind::Sdk
+    } else {
+        ReaderKind::Kafka { rack: String::new() }
+    };
+    let mut reader = Reader::new(&world, &kind, partitions_of(&[ORDERS]), client_settings);
+    let mut producers = Producers::new(&world, producer_kind, false, client_settings);
     let mut has_positions = false;
     while producers.ready().await {
-        sleep(common.pause.mul_f64(rng.random_range(0.0..2.0))).await;
+        sleep(client_settings.pause.mul_f64(rng.random_range(0.0..2.0))).await;
         has_positions = has_positions || reader.rewind().await;
         if !has_positions {
             continue;
@@ -29,14 +33,16 @@ pub async fn copy(world: ClientWorld, flow: Flow, common: &Common) {
         let mut writes = Vec::new();
         for (source, originals) in reader.poll().await {
             for originals in originals.chunks(BATCH_RECORDS) {
-                let items = originals.iter().map(|(_, original)| Item::draw(&mut rng, *original)).collect();
+                let items =
+                    originals.iter().map(|(_, original)| ScriptRecord::draw(&mut rng, *original)).collect();
                 writes.push(Write { tp: Tp::new(COPIES, source.partition), items, pause: Duration::ZERO });
             }
         }
         if !writes.is_empty() {
             let offsets = reader.positions().clone();
             let consumer = reader.consumer();
-            let script = Script { offsets, consumer, ..Script::draw(&mut rng, writes, common.mishaps) };
+            let script =
+                Script { offsets, consumer, ..Script::draw(&mut rng, writes, client_settings.mishaps) };
             has_positions = producers.run(&script).await;
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   writer, copier ─▶ script ─▶ producer ─▶ SDK, or kafka::transactional ─┐
-//!           └───────────────▶ reader ────▶ SDK, or kafka::committed ──────┴─▶ journal ─▶ the history
+//!           └───────────────▶ reader ────▶ SDK, or kafka::committed ──────┴─▶ session_history
 //! ```
 //!
 //! Besides the faults of the run, the producers have [`Mishaps`] of their own.
@@ -11,10 +11,10 @@
 //! I28 does not compare the records of these topics.
 
 mod copier;
-pub(super) mod journal;
 mod producer;
 mod reader;
 pub(super) mod script;
+pub(super) mod session_history;
 mod writer;
 
 use super::Signal;
@@ -44,9 +44,9 @@ const RETENTION_BYTES: u64 = 16 << 10;
 /// Share of the explorations with transactions.
 const SHARE: f64 = 0.25;
 
-/// The kind of a producer.
+/// The client and protocol version that a producer uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
+pub enum ProducerKind {
     /// A Kafka client before KIP-890: it announces partitions, and keeps its epoch from one transaction to the next.
     Older,
     /// A Kafka client with `transaction.version` 2.
@@ -82,8 +82,8 @@ pub struct Mishaps {
 /// The transactional clients of a run, drawn from the seed.
 #[derive(Clone, Debug)]
 pub struct TransactionPlan {
-    pub writers: Vec<Flow>,
-    pub copier: Option<Flow>,
+    pub writers: Vec<ProducerKind>,
+    pub copier: Option<ProducerKind>,
     pub second_topic: SecondTopic,
     pub mishaps: Mishaps,
     /// Each producer of a writer has a new transactional id, so only time-outs end what it leaves open.
@@ -107,7 +107,7 @@ pub fn draw(seed: Seed, limits: Limits) -> Option<TransactionPlan> {
 
 /// The settings that all clients of a plan share.
 #[derive(Clone, Debug)]
-pub(crate) struct Common {
+pub(crate) struct ClientSettings {
     pub grpc: String,
     pub kafka: String,
     pub timeout: Duration,
@@ -131,10 +131,14 @@ impl TransactionPlan {
     pub fn new(seed: Seed, kafka: bool) -> TransactionPlan {
         use SecondTopic::{Compacted, Fragile, Short};
         let mut rng = seed.fork("plan").rng();
-        let flows: &[Flow] = if kafka { &[Flow::Older, Flow::Version2, Flow::Sdk] } else { &[Flow::Sdk] };
-        let mut flow = || *flows.choose(&mut rng).expect("it is not empty");
-        let writers = vec![flow(), flow()];
-        let copier = Some(flow());
+        let producer_kinds: &[ProducerKind] = if kafka {
+            &[ProducerKind::Older, ProducerKind::Version2, ProducerKind::Sdk]
+        } else {
+            &[ProducerKind::Sdk]
+        };
+        let mut producer_kind = || *producer_kinds.choose(&mut rng).expect("it is not empty");
+        let writers = vec![producer_kind(), producer_kind()];
+        let copier = Some(producer_kind());
         // Each mishap is missing from some seeds, because one may hide the bugs of another.
         let mut share = |most: f64| most * [0.0, 0.3, 1.0, 1.0].choose(&mut rng).expect("it is not empty");
         let mishaps = Mishaps {
@@ -193,8 +197,8 @@ impl TransactionPlan {
         [topic(ORDERS, plain, &[]), second, topic(COPIES, plain, &[])]
     }
 
-    fn common(&self, world: &World, pace: Pace, stop: &Signal) -> Common {
-        Common {
+    fn client_settings(&self, world: &World, pace: Pace, stop: &Signal) -> ClientSettings {
+        ClientSettings {
             grpc: world.bootstrap(),
             kafka: world.kafka_bootstrap(),
             timeout: self.timeout,
@@ -207,15 +211,16 @@ impl TransactionPlan {
     /// The code of all clients by host name.
     pub fn clients(&self, world: &World, pace: Pace, stop: &Signal) -> Vec<(String, ClientSoftware)> {
         let mut clients = self.readers(READER, true, world, pace, stop);
-        for (number, flow) in self.writers.iter().copied().enumerate() {
-            let common = self.common(world, pace, stop);
+        for (number, producer_kind) in self.writers.iter().copied().enumerate() {
+            let client_settings = self.client_settings(world, pace, stop);
             let new_ids = self.new_ids;
-            let code = async move |world| writer::write(world, flow, new_ids, &common).await;
+            let code =
+                async move |world| writer::write(world, producer_kind, new_ids, &client_settings).await;
             clients.push((format!("{NAME}writer-{number}"), software(code)));
         }
-        if let Some(flow) = self.copier {
-            let common = self.common(world, pace, stop);
-            let code = async move |world| copier::copy(world, flow, &common).await;
+        if let Some(producer_kind) = self.copier {
+            let client_settings = self.client_settings(world, pace, stop);
+            let code = async move |world| copier::copy(world, producer_kind, &client_settings).await;
             clients.push((format!("{NAME}copier"), software(code)));
         }
         clients
@@ -234,10 +239,10 @@ impl TransactionPlan {
         let mut rng = self.seed.fork(role).rng();
         // A reader with a rack reads from followers too.
         let rack = if rng.random_bool(0.6) { rack_of(rng.random_range(1..=3)) } else { String::new() };
-        let kinds = [("sdk", reader::Kind::Sdk), ("kafka", reader::Kind::Kafka { rack })];
+        let kinds = [("sdk", reader::ReaderKind::Sdk), ("kafka", reader::ReaderKind::Kafka { rack })];
         let readers = kinds.into_iter().take(1 + usize::from(self.kafka)).map(|(name, kind)| {
-            let common = self.common(world, pace, stop);
-            let code = async move |world| reader::follow(world, &kind, seeks, &common).await;
+            let client_settings = self.client_settings(world, pace, stop);
+            let code = async move |world| reader::follow(world, &kind, seeks, &client_settings).await;
             (format!("{NAME}{role}-{name}"), software(code))
         });
         readers.collect()

@@ -1,10 +1,10 @@
-//! The producers that hold one transactional id after each other, and the scripts of the SDK's.
+//! The successive producers of one transactional id, and the execution of a script with the SDK's producer.
 
-use super::journal::Journal;
-use super::script::{Ending, Interlude, Script, ScriptResult};
-use super::{Common, Flow};
+use super::script::{Disturbance, Script, ScriptResult, TransactionEnd};
+use super::session_history::SessionHistory;
+use super::{ClientSettings, ProducerKind};
 use crate::history::Outcome;
-use crate::history::transactions::Step;
+use crate::history::transactions::TransactionStep;
 use crate::workload::kafka::TransactionalProducer;
 use crate::workload::outcome_of;
 use crate::world::ClientWorld;
@@ -19,40 +19,47 @@ const DELIVERY: Duration = Duration::from_secs(10);
 
 enum Producer {
     Kafka(Box<TransactionalProducer>),
-    Sdk(Journal, strandline_client::Producer),
+    Sdk(SessionHistory, strandline_client::Producer),
 }
 
 impl Producer {
     /// Takes over the id in a new session.
-    async fn start(world: &ClientWorld, flow: Flow, id: &str, common: &Common) -> Option<Producer> {
+    async fn start(
+        world: &ClientWorld,
+        producer_kind: ProducerKind,
+        id: &str,
+        client_settings: &ClientSettings,
+    ) -> Option<Producer> {
         // The SDK would repeat its random choices for each producer.
-        let mut journal = Journal::new(world);
-        journal.world.seed = world.seed.fork("session").nth(journal.session.0);
-        journal.step(Step::Starts { id: id.into() });
-        let producer = if flow == Flow::Sdk {
-            let client = journal.world.sdk(&common.grpc).build().expect("the options are usable");
-            let builder = client.producer().transactional_id(id).transaction_timeout(common.timeout);
+        let mut history = SessionHistory::new(world);
+        history.world.seed = world.seed.fork("session").nth(history.session.0);
+        history.step(TransactionStep::Starts { id: id.into() });
+        let producer = if producer_kind == ProducerKind::Sdk {
+            let client = history.world.sdk(&client_settings.grpc).build().expect("the options are usable");
+            let builder = client.producer().transactional_id(id).transaction_timeout(client_settings.timeout);
             // The oracle reads the values in the logs.
             let builder =
                 builder.compression(strandline_client::Compression::None).delivery_timeout(DELIVERY);
             let producer = builder.build().expect("the options are usable");
-            producer.init_transactions().await.inspect_err(|error| journal.note(error)).ok()?;
-            Producer::Sdk(journal.clone(), producer)
+            producer.init_transactions().await.inspect_err(|error| history.note(error)).ok()?;
+            Producer::Sdk(history.clone(), producer)
         } else {
-            Producer::Kafka(Box::new(TransactionalProducer::start(&journal, flow, id, common).await?))
+            Producer::Kafka(Box::new(
+                TransactionalProducer::start(&history, producer_kind, id, client_settings).await?,
+            ))
         };
-        journal.step(Step::Started);
+        history.step(TransactionStep::Started);
         Some(producer)
     }
 
     async fn run(&mut self, script: &Script, before_end: impl Future<Output = ()>) -> ScriptResult {
         match self {
             Producer::Kafka(producer) => producer.run(script, before_end).await,
-            Producer::Sdk(journal, producer) => {
-                match run_with_sdk(journal, producer, script, before_end).await {
+            Producer::Sdk(history, producer) => {
+                match run_with_sdk(history, producer, script, before_end).await {
                     Ok(result) => result,
                     Err(error) => {
-                        journal.note(error);
+                        history.note(error);
                         ScriptResult::Closed
                     }
                 }
@@ -62,23 +69,23 @@ impl Producer {
 }
 
 async fn run_with_sdk(
-    journal: &Journal,
+    history: &SessionHistory,
     producer: &strandline_client::Producer,
     script: &Script,
     before_end: impl Future<Output = ()>,
 ) -> Result<ScriptResult, Error> {
     let transaction = producer.begin().await?;
-    let steps = journal.begin();
+    let steps = history.begin();
     // After an error the script goes on, because the SDK must refuse the commit by itself.
     for write in &script.writes {
         for item in &write.items {
             let (attempt, key, value) = steps.write(&write.tp, *item);
             let record = Record::to(&*write.tp.topic).partition(write.tp.partition).key(key).value(value);
             let Ok(delivery) = transaction.send_with_handle(record).await else { continue };
-            let journal = journal.clone();
+            let history = history.clone();
             tokio::task::spawn_local(async move {
                 if let Some(offset) = delivery.await.ok().and_then(|delivered| delivered.offset) {
-                    journal.step(Step::Written { attempt, offset });
+                    history.step(TransactionStep::Written { attempt, offset });
                 }
             });
         }
@@ -90,16 +97,16 @@ async fn run_with_sdk(
             (TopicPartition::new(tp.topic.clone(), tp.partition), OffsetAndMetadata::new(*offset))
         });
         if let Err(error) = transaction.commit_chosen_offsets(consumer, &offsets.collect()) {
-            journal.note(error);
+            history.note(error);
         }
     }
     before_end.await;
     let commit = match script.ending {
-        Ending::Abandon => {
+        TransactionEnd::Abandon => {
             steps.abandon();
             return Ok(ScriptResult::Closed);
         }
-        ending => ending == Ending::Commit,
+        ending => ending == TransactionEnd::Commit,
     };
     let request = async {
         match if commit { transaction.commit().await } else { transaction.abort().await } {
@@ -125,9 +132,9 @@ async fn run_with_sdk(
 /// A client's current producer, which is replaced when it is closed.
 pub struct Producers<'a> {
     world: &'a ClientWorld,
-    flow: Flow,
+    producer_kind: ProducerKind,
     new_ids: bool,
-    common: &'a Common,
+    client_settings: &'a ClientSettings,
     rng: StdRng,
     current: Option<(String, Producer)>,
     /// A producer that has lost its id to the current one, and has not been told.
@@ -135,24 +142,29 @@ pub struct Producers<'a> {
 }
 
 impl<'a> Producers<'a> {
-    pub fn new(world: &'a ClientWorld, flow: Flow, new_ids: bool, common: &'a Common) -> Producers<'a> {
+    pub fn new(
+        world: &'a ClientWorld,
+        producer_kind: ProducerKind,
+        new_ids: bool,
+        client_settings: &'a ClientSettings,
+    ) -> Producers<'a> {
         let rng = world.seed.fork("producers").rng();
-        Producers { world, flow, new_ids, common, rng, current: None, zombie: None }
+        Producers { world, producer_kind, new_ids, client_settings, rng, current: None, zombie: None }
     }
 
     /// Waits until there is a producer. Returns `false` if the run stops first.
     pub async fn ready(&mut self) -> bool {
-        while self.current.is_none() && !self.common.stop.is_set() {
+        while self.current.is_none() && !self.client_settings.stop.is_set() {
             let id = match self.new_ids {
                 true => format!("{}-{}", self.world.name, self.world.recorder.new_call()),
                 false => self.world.name.to_string(),
             };
-            match Producer::start(self.world, self.flow, &id, self.common).await {
+            match Producer::start(self.world, self.producer_kind, &id, self.client_settings).await {
                 Some(producer) => self.current = Some((id, producer)),
                 None => sleep(RETRY).await,
             }
         }
-        !self.common.stop.is_set()
+        !self.client_settings.stop.is_set()
     }
 
     /// Carries out a script. Returns whether it is known to be committed.
@@ -162,13 +174,13 @@ impl<'a> Producers<'a> {
         }
         let Some((id, mut producer)) = self.current.take() else { return false };
         let mut rival = None;
-        let stall = self.common.timeout.mul_f64(self.rng.random_range(0.9..1.5));
+        let stall = self.client_settings.timeout.mul_f64(self.rng.random_range(0.9..1.5));
         let before_end = async {
-            match script.interlude {
-                Some(Interlude::Rival) => {
-                    rival = Producer::start(self.world, self.flow, &id, self.common).await
+            match script.disturbance {
+                Some(Disturbance::Rival) => {
+                    rival = Producer::start(self.world, self.producer_kind, &id, self.client_settings).await
                 }
-                Some(Interlude::Stall) => sleep(stall).await,
+                Some(Disturbance::Stall) => sleep(stall).await,
                 None => {}
             }
         };

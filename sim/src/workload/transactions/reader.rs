@@ -1,8 +1,8 @@
 //! Readers of committed records. They record each range of offsets that they pass, with the records in it.
 
-use super::journal::Journal;
-use super::{Common, partitions};
-use crate::history::transactions::{COPIERS, Step};
+use super::session_history::SessionHistory;
+use super::{ClientSettings, partitions};
+use crate::history::transactions::{COPIERS, TransactionStep};
 use crate::history::{Attempt, EventKind, Tp};
 use crate::workload::kafka::CommittedReader;
 use crate::workload::produce::attempt_of_parts;
@@ -16,10 +16,10 @@ use std::time::Duration;
 use strandline_client::{AutoOffsetReset, Consumer, ConsumerHandle, OffsetSpec, TopicPartition};
 
 /// Offsets and attempts of the records of one poll. `None`: a value that nobody sent.
-pub type Polled = BTreeMap<Tp, Vec<(i64, Option<Attempt>)>>;
+pub type PolledRecords = BTreeMap<Tp, Vec<(i64, Option<Attempt>)>>;
 
 #[derive(Clone, Debug)]
-pub enum Kind {
+pub enum ReaderKind {
     Sdk,
     /// `rack` is empty if it has none.
     Kafka {
@@ -33,7 +33,7 @@ enum Source {
 }
 
 pub struct Reader {
-    journal: Journal,
+    history: SessionHistory,
     source: Source,
     /// The end of the last range that was recorded for each partition.
     positions: BTreeMap<Tp, i64>,
@@ -45,22 +45,27 @@ fn named(tp: &Tp) -> TopicPartition {
 
 impl Reader {
     /// Starts at offset 0 of these partitions.
-    pub fn new(world: &ClientWorld, kind: &Kind, partitions: Vec<Tp>, common: &Common) -> Reader {
-        let journal = Journal::new(world);
+    pub fn new(
+        world: &ClientWorld,
+        kind: &ReaderKind,
+        partitions: Vec<Tp>,
+        client_settings: &ClientSettings,
+    ) -> Reader {
+        let history = SessionHistory::new(world);
         let source = match kind {
-            Kind::Sdk => {
-                let client = world.sdk(&common.grpc).build().expect("the options are usable");
+            ReaderKind::Sdk => {
+                let client = world.sdk(&client_settings.grpc).build().expect("the options are usable");
                 let builder = client.consumer().group(COPIERS).auto_commit(false);
                 let consumer = builder.auto_offset_reset(AutoOffsetReset::Error).build();
                 let consumer = consumer.expect("the options are usable");
                 consumer.assign(partitions.iter().map(named)).expect("it has not subscribed");
                 Source::Sdk(Box::new(consumer))
             }
-            Kind::Kafka { rack } => {
-                Source::Kafka(Box::new(CommittedReader::new(&journal, &common.kafka, rack)))
+            ReaderKind::Kafka { rack } => {
+                Source::Kafka(Box::new(CommittedReader::new(&history, &client_settings.kafka, rack)))
             }
         };
-        let mut reader = Reader { journal, source, positions: BTreeMap::new() };
+        let mut reader = Reader { history, source, positions: BTreeMap::new() };
         partitions.iter().for_each(|tp| reader.seek(tp, 0));
         reader
     }
@@ -85,7 +90,7 @@ impl Reader {
             Source::Kafka(reader) => reader.seek(tp, offset),
         }
         self.positions.insert(tp.clone(), offset);
-        self.journal.record(EventKind::Position { session: self.journal.session, tp: tp.clone(), offset });
+        self.history.record(EventKind::Position { session: self.history.session, tp: tp.clone(), offset });
     }
 
     /// Goes to the offsets of the copier's group. Returns `false` if they cannot be read now.
@@ -102,14 +107,14 @@ impl Reader {
             }
             Source::Kafka(reader) => reader.committed(&partitions).await,
         };
-        let Ok(committed) = committed.inspect_err(|why| self.journal.note(why)) else { return false };
+        let Ok(committed) = committed.inspect_err(|why| self.history.note(why)) else { return false };
         partitions.iter().for_each(|tp| self.seek(tp, committed.get(tp).copied().unwrap_or(0)));
         true
     }
 
     /// Waits briefly for records. After an error about its position it continues where the cluster says.
-    pub async fn poll(&mut self) -> Polled {
-        let mut polled = Polled::new();
+    pub async fn poll(&mut self) -> PolledRecords {
+        let mut polled = PolledRecords::new();
         let mut resets = Vec::new();
         match &mut self.source {
             Source::Sdk(consumer) => match consumer.poll(100, Duration::from_millis(500)).await {
@@ -122,7 +127,7 @@ impl Reader {
                             .push((record.offset, attempt));
                     }
                 }
-                Err(error) => match record_error(&self.journal.world, self.journal.session, &error) {
+                Err(error) => match record_error(&self.history.world, self.history.session, &error) {
                     Some((tp, offset)) => resets.push((tp_of(&tp), offset)),
                     None => tokio::time::sleep(Duration::from_millis(50)).await,
                 },
@@ -138,7 +143,7 @@ impl Reader {
             let to = position.unwrap_or(*from);
             let records = polled.get(tp).cloned().unwrap_or_default();
             if to != *from || !records.is_empty() {
-                self.journal.step(Step::Read { tp: tp.clone(), range: *from..to, records });
+                self.history.step(TransactionStep::Read { tp: tp.clone(), range: *from..to, records });
                 *from = to;
             }
         }
@@ -152,18 +157,20 @@ impl Reader {
             Source::Kafka(reader) => reader.stable_end(tp).await,
         };
         match listed {
-            Ok(offset) => self.journal.step(Step::StableEnd { tp: tp.clone(), offset, is_listed: true }),
-            Err(why) => self.journal.note(why),
+            Ok(offset) => {
+                self.history.step(TransactionStep::StableEnd { tp: tp.clone(), offset, is_listed: true })
+            }
+            Err(why) => self.history.note(why),
         }
     }
 }
 
 /// Reads all partitions until the run stops. If `seeks`, it now and then goes back, often into a transaction.
-pub async fn follow(world: ClientWorld, kind: &Kind, seeks: bool, common: &Common) {
+pub async fn follow(world: ClientWorld, kind: &ReaderKind, seeks: bool, client_settings: &ClientSettings) {
     let mut rng = world.seed.fork("reader").rng();
     let all = partitions();
-    let mut reader = Reader::new(&world, kind, all.clone(), common);
-    while !common.stop.is_set() {
+    let mut reader = Reader::new(&world, kind, all.clone(), client_settings);
+    while !client_settings.stop.is_set() {
         reader.poll().await;
         let tp = all.choose(&mut rng).expect("there are partitions");
         match rng.random_range(0..50) {

@@ -13,15 +13,15 @@ const KEYS: u32 = 8;
 
 /// One record.
 #[derive(Clone, Copy, Debug)]
-pub struct Item {
+pub struct ScriptRecord {
     pub key: u32,
     pub value_bytes: usize,
     pub copy_of: Option<Attempt>,
 }
 
-impl Item {
-    pub fn draw(rng: &mut StdRng, copy_of: Option<Attempt>) -> Item {
-        Item { key: rng.random_range(0..KEYS), value_bytes: rng.random_range(18..500), copy_of }
+impl ScriptRecord {
+    pub fn draw(rng: &mut StdRng, copy_of: Option<Attempt>) -> ScriptRecord {
+        ScriptRecord { key: rng.random_range(0..KEYS), value_bytes: rng.random_range(18..500), copy_of }
     }
 }
 
@@ -29,12 +29,12 @@ impl Item {
 #[derive(Clone, Debug)]
 pub struct Write {
     pub tp: Tp,
-    pub items: Vec<Item>,
+    pub items: Vec<ScriptRecord>,
     pub pause: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum TransactionEnd {
     Commit,
     Abort,
     Abandon,
@@ -42,7 +42,7 @@ pub enum Ending {
 
 /// A request that a Kafka client treats as lost, and that arrives after all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Late {
+pub enum LateRequest {
     /// The last batch arrives this long after the abort that its loss causes.
     Batch(Duration),
     /// The request to end is repeated on a new connection. The first copy arrives within the next transaction.
@@ -51,7 +51,7 @@ pub enum Late {
 
 /// An event between the last record and the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interlude {
+pub enum Disturbance {
     Stall,
     Rival,
 }
@@ -63,28 +63,28 @@ pub struct Script {
     pub offsets: BTreeMap<Tp, i64>,
     /// The consumer that has these positions, if it is the SDK's.
     pub consumer: Option<ConsumerHandle>,
-    pub interlude: Option<Interlude>,
-    pub ending: Ending,
-    pub late: Option<Late>,
+    pub disturbance: Option<Disturbance>,
+    pub ending: TransactionEnd,
+    pub late: Option<LateRequest>,
 }
 
 impl Script {
     pub fn draw(rng: &mut StdRng, writes: Vec<Write>, mishaps: Mishaps) -> Script {
-        let interlude = match () {
-            () if rng.random_bool(mishaps.rival) => Some(Interlude::Rival),
-            () if rng.random_bool(mishaps.stall) => Some(Interlude::Stall),
+        let disturbance = match () {
+            () if rng.random_bool(mishaps.rival) => Some(Disturbance::Rival),
+            () if rng.random_bool(mishaps.stall) => Some(Disturbance::Stall),
             () => None,
         };
         let ending = match () {
-            () if rng.random_bool(mishaps.abandon) => Ending::Abandon,
-            () if rng.random_bool(mishaps.abort) => Ending::Abort,
-            () => Ending::Commit,
+            () if rng.random_bool(mishaps.abandon) => TransactionEnd::Abandon,
+            () if rng.random_bool(mishaps.abort) => TransactionEnd::Abort,
+            () => TransactionEnd::Commit,
         };
         let late = rng.random_bool(mishaps.late).then(|| match rng.random_bool(0.5) {
-            true => Late::Batch(Duration::from_millis(rng.random_range(0..200))),
-            false => Late::End,
+            true => LateRequest::Batch(Duration::from_millis(rng.random_range(0..200))),
+            false => LateRequest::End,
         });
-        Script { writes, offsets: BTreeMap::new(), consumer: None, interlude, ending, late }
+        Script { writes, offsets: BTreeMap::new(), consumer: None, disturbance, ending, late }
     }
 }
 

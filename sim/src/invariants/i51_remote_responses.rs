@@ -1,28 +1,28 @@
-//! I51: fetches and lookups answer as an untiered log would, or with a retriable error. Source: hazard 68 in
+//! I51: fetches and lookups get the same response as from an untiered log, or a retriable error. Source: hazard 68 in
 //! hazards.md, KIP-405.
 //!
 //! I1 to I4, I17 and I29 to I32 check the records that readers get from either tier. This checks that:
 //! * no client is told of a log start that is not agreed, because a failover could undo it;
 //! * no reader gets a final error, or is told that an offset that it has seen in the log is out of range;
-//! * a lookup by time passes no record that suffices, and one for the largest timestamp no larger one;
+//! * a lookup by time skips no matching record, and a lookup of the largest timestamp skips no larger timestamp;
 //! * the agreed leader epochs are those of the remote batches.
 //!
 //! An unclean election excuses the lookups of the records that it may have lost, and final errors that name such an
-//! offset. A record that may be deleted may be passed.
+//! offset. A lookup may skip a record that may have been deleted.
 
-use super::ledger::{Ledger, Shared};
+use super::ledger::{Ledger, SharedLedger};
 use super::{Check, Invariant, Observation, named};
 use crate::history::tiers::{Probe, Stamp};
 use crate::history::{Event, EventKind, Outcome, Tp};
 
 named!("I51-remote-answers");
 
-pub struct RemoteAnswers(pub Shared);
+pub struct RemoteResponses(pub SharedLedger);
 
-fn check_start(ledger: &Ledger, tp: &Tp, told: i64) -> Check {
-    match ledger.tiers.partitions.get(tp).filter(|tiered| told > tiered.kept_from) {
+fn check_start(ledger: &Ledger, tp: &Tp, reported_start: i64) -> Check {
+    match ledger.tiers.partitions.get(tp).filter(|tiered| reported_start > tiered.kept_from) {
         Some(tiered) => violated(format!(
-            "a client was told that {tp} starts at {told}, but the agreed log start is {}",
+            "a client was told that {tp} starts at {reported_start}, but the agreed log start is {}",
             tiered.view.log_start
         )),
         None => Ok(()),
@@ -62,7 +62,7 @@ fn check_probe(ledger: &Ledger, tp: &Tp, probe: &Probe) -> Check {
     passed.map_or(Ok(()), |passed| violated(format!("{tp}: {probe:?} has passed {passed:?}")))
 }
 
-impl Invariant for RemoteAnswers {
+impl Invariant for RemoteResponses {
     fn name(&self) -> &'static str {
         NAME
     }

@@ -7,8 +7,8 @@ use super::common::{
 };
 use super::copies::{acknowledge, damage, flip_batch};
 use super::raft::start_storm;
-use crate::copies::survey;
-use crate::faults::damage::{Change, FileDamage};
+use crate::copies::scan;
+use crate::faults::damage::{Corruption, FileDamage};
 use crate::harness::Harness;
 use crate::harness::controls::host;
 use crate::history::{Acks, Tp};
@@ -181,24 +181,24 @@ fn silent_loss(harness: &mut Harness<'_>, part: GroupPart) -> Result<bool, Failu
 /// Chooses a log of node 1 whose last batch is only in the journal, and a bit whose flip destroys that batch.
 fn aim_at_last_batch(harness: &Harness<'_>, part: GroupPart) -> Option<(Tp, FileDamage)> {
     let disk = &harness.world.node(1).machine().disk;
-    let mut last: BTreeMap<_, _> = survey::in_journal(disk).into_iter().map(|it| (it.log, it)).collect();
-    let synced = survey::in_segments(disk, |_| true);
+    let mut last: BTreeMap<_, _> = scan::in_journal(disk).into_iter().map(|it| (it.log, it)).collect();
+    let synced = scan::in_segments(disk, |_| true);
     last.retain(|log, batch| synced.iter().all(|(it, ..)| it.log != *log || it.end <= batch.base));
     files(harness, 1, "journal").into_iter().find_map(|path| {
         let journal = disk.peek(&path)?;
-        let groups = survey::groups(&journal);
+        let groups = scan::groups(&journal);
         let stored = last
             .values()
-            .filter_map(|batch| survey::batches(batch.log, &journal).into_iter().find(|(it, _)| it == batch));
+            .filter_map(|batch| scan::batches(batch.log, &journal).into_iter().find(|(it, _)| it == batch));
         let (batch, bytes) = stored.min_by_key(|(_, bytes)| bytes.start)?;
         let (start, generation) = *groups.iter().rfind(|(start, _)| *start < bytes.start)?;
-        // Without later groups, the damage would rightly pass for a torn write.
+        // Without later groups, the damage would correctly be treated as a torn write.
         groups.iter().filter(|later| later.0 > start && later.1 == generation).nth(1)?;
         let at = match part {
             GroupPart::Header => start + 4,
             GroupPart::Payload => bytes.end - 1,
         };
-        let flip = FileDamage { path, change: Change::Flip { at, bit: 0 } };
+        let flip = FileDamage { path, change: Corruption::Flip { at, bit: 0 } };
         Some((harness.world.copies().name(batch.log)?, flip))
     })
 }

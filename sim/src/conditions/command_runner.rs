@@ -1,5 +1,5 @@
-//! Tools for conditions in which an operator gives commands: runs them through the operator's client, brings back a
-//! node that they have removed, and cleans up after them.
+//! Runs an operator's commands for the conditions that need them. It sends the commands through the operator's client,
+//! brings back a node that they have removed, and cleans up afterwards.
 
 use crate::faults::FaultKind;
 use crate::harness::Harness;
@@ -9,12 +9,12 @@ use crate::invariants::Violation;
 use crate::invariants::i19_liveness::{self, converged, restored};
 use crate::invariants::i26_commands::moves_ended;
 use crate::observe::ImageView;
-use crate::workload::operator::{NAME, Terminal, operate};
+use crate::workload::operator::{NAME, OperatorTerminal, operate};
 use crate::world::{Failure, NodeState, software};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Start of the names of the operator's own topics. No other client uses them.
+/// Prefix of the names of the operator's own topics. No other client uses them.
 const OWN: &str = "own-";
 /// Time after the last fault in which a command with an unknown outcome may still take effect.
 pub const LATE_EFFECTS: Duration = Duration::from_secs(15);
@@ -22,7 +22,7 @@ pub const LATE_EFFECTS: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 
-/// The end of a command before its response.
+/// A way in which a command is interrupted before its response.
 #[derive(Clone, Copy, Debug)]
 pub enum Interruption {
     GivesUpAfter(Duration),
@@ -33,7 +33,7 @@ pub struct Operator<'h, 'a> {
     pub harness: &'h mut Harness<'a>,
     /// The newest metadata so far. It stays known while all nodes are down.
     pub image: Arc<ImageView>,
-    terminal: Terminal,
+    terminal: OperatorTerminal,
     named_topics: u64,
     /// The one node that commands may remove, and that may lose its disk.
     pub removable: u64,
@@ -43,12 +43,13 @@ pub struct Operator<'h, 'a> {
 }
 
 impl<'h, 'a> Operator<'h, 'a> {
-    /// Starts the operator's client. Drops the planned faults that give commands of their own, which the oracle would
-    /// take for effects of refused ones, and those that destroy data, because the operator may leave a single copy.
+    /// Starts the operator's client. Drops the planned faults that send their own commands, because the oracle would
+    /// blame their effects on refused commands. Also drops the faults that destroy data, because the operator may leave
+    /// a single copy.
     pub fn begin(harness: &'h mut Harness<'a>, removable: u64) -> Self {
         let gives_commands = |kind| matches!(kind, FaultKind::Operation | FaultKind::Membership);
         harness.schedule.retain(|fault| !fault.kind.destroys() && !gives_commands(fault.kind));
-        let terminal = Terminal::default();
+        let terminal = OperatorTerminal::default();
         let bootstrap = harness.world.bootstrap();
         let shared = terminal.clone();
         let stop = harness.stop.clone();
@@ -96,7 +97,8 @@ impl<'h, 'a> Operator<'h, 'a> {
         Ok(())
     }
 
-    /// A command may remove the node when it is a member of Raft but no broker yet. Only the node's own end shows that.
+    /// A command may remove the node when it is a member of Raft but no broker yet. Only the exit of the node's process
+    /// shows that.
     fn was_removed_while_joining(&self) -> bool {
         let state = self.harness.world.node(self.removable).state();
         self.harness.injector.operator_is_idle()
@@ -107,7 +109,7 @@ impl<'h, 'a> Operator<'h, 'a> {
         self.wait(duration, |_| false)
     }
 
-    /// Steps until `seen` holds for the metadata, but for `at_most`.
+    /// Steps until `seen` holds for the metadata, or until `at_most` has passed.
     pub fn wait(&mut self, at_most: Duration, seen: impl Fn(&ImageView) -> bool) -> Result<(), Failure> {
         let until = self.now() + at_most;
         while self.now() < until && !seen(&self.image) {
@@ -230,7 +232,7 @@ impl<'h, 'a> Operator<'h, 'a> {
 
     /// Repeats a command in a cluster without faults until it has succeeded. Connections that a fault has silenced may
     /// fail the first attempts.
-    pub fn insist(&mut self, command: Command) -> Result<(), Failure> {
+    pub fn retry_until_success(&mut self, command: Command) -> Result<(), Failure> {
         self.until(&format!("{command:?} did not succeed"), |operator| {
             operator.clean_up()?;
             let outcome = operator.run(command.clone())?;

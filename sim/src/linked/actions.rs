@@ -1,8 +1,9 @@
-//! The planned acts: cutovers, switches, moves of the group, and changes in the open cluster.
+//! The basic actions of a run with linked clusters: cutovers, switches, moves of the group, and changes in the open
+//! cluster.
 
-use super::clients::Job;
+use super::clients::ClientKind;
 use super::operator::LINK;
-use super::{Interruption, Kind, LOGS, Pair, extras, topic};
+use super::{ClusterPair, LOGS, LinkKind, RewindFaults, extra_actions, topic};
 use crate::conditions::common::draw_ms;
 use crate::history::Tp;
 use crate::invariants::i19_liveness;
@@ -14,41 +15,41 @@ use std::time::Duration;
 use strandline_client::TopicPartition;
 use strandline_client::links::Cutover;
 
-/// An exploration plays at least this many acts, however long the rests take.
-const FEWEST_ACTS: usize = 2;
+/// An exploration runs at least this many actions, however long the fault-free phases take.
+const ACTIONS_MIN: usize = 2;
 /// Time without writes in the old cluster after which topics open.
 const QUIET: Duration = Duration::from_secs(2);
-/// Time for which an act waits for its effect while faults go on.
+/// Time for which an action waits for its effect while faults go on.
 const FAULTY_WAIT: Duration = Duration::from_secs(8);
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
-/// The topic that an act adds.
+/// The topic that an action adds.
 const LATER: &str = "later";
 
-impl Pair<'_, '_> {
-    /// The script of an exploration: random acts until its time is up.
+impl ClusterPair<'_, '_> {
+    /// The script of an exploration: random actions until its time is up.
     pub fn explore(&mut self) -> Result<(), Failure> {
-        self.has_extras = extras::are_drawn(self.harness.world.seed());
+        self.has_extra_actions = extra_actions::are_drawn(self.harness.world.seed());
         // A dead-letter topic may be quiet for long, so an early cutover would open it.
-        if self.kind == Kind::Migration && self.queue.is_none() && self.rng.random_bool(0.2) {
+        if self.kind == LinkKind::Migration && self.queue.is_none() && self.rng.random_bool(0.2) {
             self.cut_over_too_early()?;
         } else {
             self.disturb();
             self.link()?;
         }
         let mut played = 0;
-        while played < FEWEST_ACTS || self.now_us() < self.until_us {
+        while played < ACTIONS_MIN || self.now_us() < self.until_us {
             self.disturb();
             self.pass(500..3_000)?;
-            match self.rng.random_range(0..if self.has_extras { 20 } else { 12 }) {
+            match self.rng.random_range(0..if self.has_extra_actions { 20 } else { 12 }) {
                 0..=2 => self.move_group()?,
                 3 => self.delete_records()?,
                 4 if self.is_pulled() => self.add_topic()?,
                 5 | 6 if self.is_pulled() => {
-                    let interruption = Interruption::draw(&mut self.rng);
-                    self.lose_records(interruption)?;
+                    let rewind_faults = RewindFaults::draw(&mut self.rng);
+                    self.lose_records(rewind_faults)?;
                 }
-                7 | 8 if self.kind == Kind::Mirror => self.lose_cluster().map(drop)?,
-                12.. => self.play_extra()?,
+                7 | 8 if self.kind == LinkKind::Mirror => self.lose_cluster().map(drop)?,
+                12.. => self.play_extra_action()?,
                 _ => self.switch()?,
             }
             played += 1;
@@ -56,23 +57,23 @@ impl Pair<'_, '_> {
         Ok(())
     }
 
-    /// Lets the other cluster take over the writes, while leaders die. Ends with a rest.
+    /// Lets the other cluster take over the writes, while leaders die. Ends with a fault-free phase.
     pub fn switch(&mut self) -> Result<(), Failure> {
         let to = self.open.other();
         match (self.kind, to) {
-            (Kind::Migration, Side::New) => {
+            (LinkKind::Migration, Side::New) => {
                 self.silence_old_cluster()?;
                 self.cutover()?;
             }
-            (Kind::Migration, Side::Old) => {
-                self.kill_clients(Side::New, Job::Worker);
+            (LinkKind::Migration, Side::Old) => {
+                self.kill_clients(Side::New, ClientKind::Worker);
                 self.back()?;
             }
-            (Kind::Mirror, _) => {
+            (LinkKind::Mirror, _) => {
                 // A switch leaves out a topic that no link knows yet.
                 self.await_states()?;
                 self.kill_a_leader()?;
-                self.kill_clients(self.open, Job::Worker);
+                self.kill_clients(self.open, ClientKind::Worker);
                 self.switch_mirrors(to)?;
             }
         }
@@ -80,7 +81,7 @@ impl Pair<'_, '_> {
         self.pass(0..2_500)?;
         self.kill_a_leader()?;
         self.await_states()?;
-        if !self.has_clients(to, Job::Writer) {
+        if !self.has_clients(to, ClientKind::Writer) {
             self.start_writers(to);
         }
         self.move_workers(to);
@@ -88,15 +89,16 @@ impl Pair<'_, '_> {
         self.pass(500..3_000)?;
         self.kill_a_leader()?;
         self.pass(0..2_000)?;
-        self.rest().map(drop)
+        self.recover_and_compare().map(drop)
     }
 
     /// Repeats `mirror switch` until it succeeds.
     pub(super) fn switch_mirrors(&mut self, to: Side) -> Result<(), Failure> {
-        self.insist(to, "switch", async |here, there| {
-            here.admin()
+        self.retry_until_success(to, "switch", async |local, remote| {
+            local
+                .admin()
                 .links()
-                .switch_here(&there.admin().links(), LINK, &[], SWITCH_TIMEOUT)
+                .switch_here(&remote.admin().links(), LINK, &[], SWITCH_TIMEOUT)
                 .await
                 .map(drop)
         })
@@ -106,7 +108,7 @@ impl Pair<'_, '_> {
     fn await_states(&mut self) -> Result<(), Failure> {
         match self.poll(FAULTY_WAIT, Self::states_are_final)? {
             Ok(()) => Ok(()),
-            Err(_) => self.rest().map(drop),
+            Err(_) => self.recover_and_compare().map(drop),
         }
     }
 
@@ -115,12 +117,12 @@ impl Pair<'_, '_> {
     fn silence_old_cluster(&mut self) -> Result<(), Failure> {
         // A cutover leaves out a topic that the link does not know yet.
         self.await_states()?;
-        self.calmly(|pair| {
+        self.without_faults(|pair| {
             pair.converge(Side::Old)?;
             let cut = pair.rng.random_bool(0.5).then(|| pair.separate());
             pair.pass(500..1_500)?;
             pair.silence_workers()?;
-            pair.stop_clients(Side::Old, Job::Writer)?;
+            pair.stop_clients(Side::Old, ClientKind::Writer)?;
             let what = "the old cluster did not come to rest";
             pair.within(pair.recovers_within, i19_liveness::NAME, what, |pair| pair.is_still(Side::Old))?;
             let lasts = draw_ms(&mut pair.rng, 0..6_000);
@@ -132,25 +134,27 @@ impl Pair<'_, '_> {
     fn cutover(&mut self) -> Result<(), Failure> {
         let mut options = Cutover::default();
         options.quiet = Some(QUIET);
-        self.insist(Side::New, "cutover", async move |new, _| {
+        self.retry_until_success(Side::New, "cutover", async move |new, _| {
             new.admin().links().cutover(LINK, &options).await.map(drop)
         })
     }
 
     fn back(&mut self) -> Result<(), Failure> {
-        self.insist(Side::New, "back", async |new, _| new.admin().links().back(LINK, &[]).await.map(drop))
+        self.retry_until_success(Side::New, "back", async |new, _| {
+            new.admin().links().back(LINK, &[]).await.map(drop)
+        })
     }
 
     /// Starts the link, and orders a cutover while the producers of the old cluster go on. The topics must not open. This
-    /// must be the first act: after a fault, producers may pause for longer than the quiet time.
+    /// must be the first action: after a fault, producers may pause for longer than the quiet time.
     pub fn cut_over_too_early(&mut self) -> Result<(), Failure> {
-        self.calmly(|pair| {
+        self.without_faults(|pair| {
             pair.link()?;
-            pair.rest()?;
+            pair.recover_and_compare()?;
             pair.cutover()?;
             pair.harness.run_for(2 * QUIET)?;
             pair.back()?;
-            pair.rest().map(drop)
+            pair.recover_and_compare().map(drop)
         })
     }
 
@@ -160,38 +164,38 @@ impl Pair<'_, '_> {
         let from = self.group_side();
         self.note(format_args!("the group leaves {from}"));
         match self.rng.random_bool(0.8) {
-            true => self.stop_clients(from, Job::Member)?,
-            false => self.kill_clients(from, Job::Member),
+            true => self.stop_clients(from, ClientKind::Member)?,
+            false => self.kill_clients(from, ClientKind::Member),
         }
         // Of two mirrors, the open one is the home of every group.
-        if self.is_linked(from) && (self.kind == Kind::Migration || from != self.open) {
-            self.insist(from, "group --back", async |here, _| {
-                here.admin().links().return_group(LINK, GROUP).await
+        if self.is_linked(from) && (self.kind == LinkKind::Migration || from != self.open) {
+            self.retry_until_success(from, "group --back", async |local, _| {
+                local.admin().links().return_group(LINK, GROUP).await
             })?;
         }
         self.start_members(from.other());
-        // A cluster without a link would write letters although it is the copy.
+        // A cluster without a link would write dead letters although it is the copy.
         if self.is_pulled() {
             self.move_workers(from.other());
         }
         self.pass(2_000..5_000)?;
         self.kill_a_leader()?;
         self.pass(0..2_000)?;
-        self.rest().map(drop)
+        self.recover_and_compare().map(drop)
     }
 
     /// Raises a log start in the open cluster, possibly beyond the end of the copy.
     pub fn delete_records(&mut self) -> Result<(), Failure> {
         let tp = Tp::new(LOGS, 0);
-        // The way back cannot leave out records.
+        // The migration back to the old cluster cannot leave out records.
         let bound = if self.is_pulled() { self.open } else { self.open.other() };
         let Some(end) = self.leader(bound, &tp).map(|(_, leader)| leader.high_watermark) else {
             return Ok(());
         };
         let before = end - self.rng.random_range(0..=end.min(40));
         self.ledger.borrow_mut().allow_deletion(self.open, &tp, before);
-        let command = async move |here: strandline_client::Client, _| {
-            here.admin().delete_records(&TopicPartition::new(LOGS, 0), Some(before)).await
+        let command = async move |local: strandline_client::Client, _| {
+            local.admin().delete_records(&TopicPartition::new(LOGS, 0), Some(before)).await
         };
         // It need not succeed.
         let _ = self.attempt(self.open, &format!("delete records below {before}"), command)?;

@@ -1,4 +1,4 @@
-//! The end of faults: undoes what a lasting fault has changed, and starts dead nodes.
+//! Ends faults: undoes the changes of a lasting fault, and restarts dead nodes.
 
 use super::Injector;
 use crate::faults::links::FaultId;

@@ -1,6 +1,8 @@
 //! Sends requests to the registry through the SDK, each to one node, and records them with their responses.
 
-use crate::history::registry::{DEFAULT_CONTEXT, Entry, Lookup, PARTS, Reply, Request, Subject, TinySchema};
+use crate::history::registry::{
+    DEFAULT_CONTEXT, Entry, Lookup, PARTS, RegistryResponse, Request, Subject, TinySchema,
+};
 use crate::history::{EventKind, Outcome, Session};
 use crate::workload::{access, outcome_of};
 use crate::world::ClientWorld;
@@ -24,9 +26,9 @@ const RECENT: usize = 12;
 
 /// The last acknowledged registrations of all clients. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Recent(Arc<Mutex<VecDeque<Entry>>>);
+pub struct RecentRegistrations(Arc<Mutex<VecDeque<Entry>>>);
 
-impl Recent {
+impl RecentRegistrations {
     fn add(&self, entry: Entry) {
         let mut entries = self.0.lock();
         entries.push_front(entry);
@@ -39,17 +41,17 @@ impl Recent {
     }
 }
 
-pub struct Caller {
+pub struct RegistryClient {
     pub world: ClientWorld,
     pub session: Session,
-    pub recent: Recent,
+    pub recent: RecentRegistrations,
     /// A client for each node. It never asks for metadata, so it knows no other node.
     nodes: Vec<Schemas>,
     rng: RefCell<StdRng>,
 }
 
-impl Caller {
-    pub fn new(world: ClientWorld, bootstrap: &str, recent: Recent) -> Caller {
+impl RegistryClient {
+    pub fn new(world: ClientWorld, bootstrap: &str, recent: RecentRegistrations) -> RegistryClient {
         let world = if world.login.is_some() { world.logged_in_as(access::administrator()) } else { world };
         let nodes = bootstrap.split(',').map(|address| {
             let client = world.sdk(address).request_timeout(DEADLINE).operation_timeout(DEADLINE);
@@ -57,7 +59,7 @@ impl Caller {
         });
         let nodes = nodes.collect();
         let rng = RefCell::new(world.seed.fork("caller").rng());
-        Caller { session: world.recorder.new_session(), world, recent, nodes, rng }
+        RegistryClient { session: world.recorder.new_session(), world, recent, nodes, rng }
     }
 
     /// Records the start of a request, and returns its number.
@@ -76,51 +78,52 @@ impl Caller {
     }
 
     /// Sends a request to any node. Returns the reply if it was acknowledged.
-    pub async fn call(&self, request: Request) -> Option<Reply> {
+    pub async fn call(&self, request: Request) -> Option<RegistryResponse> {
         let (node, indented) = {
             let mut rng = self.rng.borrow_mut();
             (&self.nodes[rng.random_range(0..self.nodes.len())], rng.random_bool(0.5))
         };
         let call = self.begin(request.clone());
-        let reply = send(node, &request, indented).await;
-        let outcome = reply.as_ref().map_or_else(outcome_of, |reply| Outcome::Acknowledged(reply.clone()));
+        let response = send(node, &request, indented).await;
+        let outcome =
+            response.as_ref().map_or_else(outcome_of, |response| Outcome::Acknowledged(response.clone()));
         self.record(EventKind::RegistryAnswer { session: self.session, call, outcome });
-        if let Ok(Reply::Registered(entry)) = &reply {
+        if let Ok(RegistryResponse::Registered(entry)) = &response {
             self.recent.add(entry.clone());
         }
-        reply.ok()
+        response.ok()
     }
 
     /// Registers a schema at any node. Returns its version if that was acknowledged.
     pub async fn register(&self, subject: &Subject, schema: TinySchema) -> Option<Entry> {
         match self.call(Request::Register { subject: subject.clone(), schema, import: None }).await? {
-            Reply::Registered(entry) => Some(entry),
+            RegistryResponse::Registered(entry) => Some(entry),
             _ => None,
         }
     }
 }
 
-async fn send(node: &Schemas, request: &Request, indented: bool) -> Result<Reply, Error> {
+async fn send(node: &Schemas, request: &Request, indented: bool) -> Result<RegistryResponse, Error> {
     match request {
         Request::Register { subject, schema, import } => {
             let mut options = RegisterOptions::default();
             (options.id, options.version) = import.map(|import| (import.id, import.version)).unzip();
             let registered =
                 node.register_with(&subject.qualified(), &content(schema, indented), &options).await?;
-            Ok(Reply::Registered(entry(&registered.schema)))
+            Ok(RegistryResponse::Registered(entry(&registered.schema)))
         }
         Request::Delete { subject, version, permanent } => node
             .delete(&subject.qualified(), version.map(Version::Number), *permanent)
             .await
-            .map(Reply::Deleted),
+            .map(RegistryResponse::Deleted),
         Request::SetLevel { scope, level } => {
             let mut settings = ScopeSettings::default();
             settings.compatibility = Some(level.parse()?);
-            node.set_settings(&scope.qualified(), &settings, &[]).await.map(|_| Reply::Done)
+            node.set_settings(&scope.qualified(), &settings, &[]).await.map(|_| RegistryResponse::Done)
         }
         Request::SetMode { subject, imports } => {
             let mode = if *imports { Mode::Import } else { Mode::ReadWrite };
-            node.set_mode(&subject.qualified(), mode, true).await.map(|_| Reply::Done)
+            node.set_mode(&subject.qualified(), mode, true).await.map(|_| RegistryResponse::Done)
         }
         Request::Read { subject, by } => {
             let subject = subject.qualified();
@@ -131,10 +134,10 @@ async fn send(node: &Schemas, request: &Request, indented: bool) -> Result<Reply
                 Lookup::Schema(schema) => SchemaQuery::content(&subject, &content(schema, indented)),
             };
             match node.get(query).await {
-                Ok(found) => Ok(Reply::Found(entry(&found.schema))),
+                Ok(found) => Ok(RegistryResponse::Found(entry(&found.schema))),
                 Err(error) => match error.registry_code() {
                     Some(code @ code::SUBJECT_NOT_FOUND..=code::SCHEMA_NOT_FOUND) => {
-                        Ok(Reply::NotFound(code))
+                        Ok(RegistryResponse::NotFound(code))
                     }
                     _ => Err(error),
                 },

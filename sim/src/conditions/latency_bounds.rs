@@ -1,8 +1,8 @@
-//! Steps of the conditions that bound the clients' latency while a fault lasts (I55).
+//! Shared steps of the conditions that check a bound on the clients' latency while a fault lasts (I55).
 //!
 //! The nodes have their default timeouts, except for the sessions of KIP-848 groups. Ending a job or a transaction may
-//! take twice as long as a write, and a read or a delivery four times as long. The trace has the figures in the lines
-//! of `latency`.
+//! take twice as long as a write, and a read or a delivery four times as long. The `latency` lines of the trace show
+//! the measurements.
 
 use crate::harness::Harness;
 use crate::invariants::i55_latency::{self, Bounds};
@@ -30,7 +30,7 @@ pub fn use_defaults(plan: &mut RunPlan) {
     plan.overrides.node = use_default_limits;
 }
 
-/// Takes back the small limits that a seed draws for replicas and for Raft's log.
+/// Resets the small limits that a seed draws for replicas and for Raft's log to their defaults.
 pub fn use_default_limits(config: &mut NodeConfig) {
     let defaults = NodeConfig::new(config.node_id, "/data");
     config.replica_replace_after = defaults.replica_replace_after;

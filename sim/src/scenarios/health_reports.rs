@@ -1,8 +1,8 @@
-//! Scenarios that judge what the cluster says about itself. Each is the calm opening of the condition with its name.
+//! Scenarios that check the cluster's health reports. Each runs the opening phase of the condition with the same name.
 
 use super::Scenario;
-use crate::conditions::audited::{Opening, open};
-use crate::conditions::missing_listener::{self, Mistake};
+use crate::conditions::health_reports::{OpeningPhase, open};
+use crate::conditions::missing_listener::{self, Misconfiguration};
 use crate::conditions::{Condition, lost_segments, lost_zone, moved_addresses, slower_follower};
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
@@ -33,8 +33,12 @@ pub const MISSING_LISTENER: Scenario = Scenario {
     about: "a fourth node joins without a Kafka listener, and later a member restarts without it",
     setup: |plan| three_nodes(plan, &missing_listener::MISSING_LISTENER),
     script: |harness| {
-        play(harness, |harness, rng| missing_listener::make_and_correct(harness, Mistake::Join, rng))?;
-        play(harness, |harness, rng| missing_listener::make_and_correct(harness, Mistake::Restart, rng))
+        play(harness, |harness, rng| {
+            missing_listener::make_and_correct(harness, Misconfiguration::Join, rng)
+        })?;
+        play(harness, |harness, rng| {
+            missing_listener::make_and_correct(harness, Misconfiguration::Restart, rng)
+        })
     },
 };
 
@@ -60,7 +64,7 @@ fn three_nodes(plan: &mut RunPlan, condition: &Condition) {
     plan.nodes = 3;
 }
 
-fn play(harness: &mut Harness<'_>, opening: Opening) -> Result<(), Failure> {
+fn play(harness: &mut Harness<'_>, opening: OpeningPhase) -> Result<(), Failure> {
     let seed = harness.world.seed().fork("opening");
     open(harness, seed, opening)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_sim::history::queues::{Delivery, QueueStep};
-use strandline_sim::history::transactions::Step;
+use strandline_sim::history::transactions::TransactionStep;
 use strandline_sim::history::{Attempt, EventKind, Outcome, Tp};
 
 /// Subject of an event or violation.
@@ -120,21 +120,21 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
             | QueueStep::Acknowledged { call, .. } => vec![Subject::Call(*call)],
         },
         EventKind::Transactional { step, .. } => match step {
-            Step::Starts { .. } | Step::Started => Vec::new(),
-            Step::Write { transaction, attempt, tp: to, .. } => {
+            TransactionStep::Starts { .. } | TransactionStep::Started => Vec::new(),
+            TransactionStep::Write { transaction, attempt, tp: to, .. } => {
                 vec![Subject::Call(transaction.0), Subject::Attempt(*attempt), tp(to)]
             }
-            Step::Written { attempt, .. } => vec![Subject::Attempt(*attempt)],
-            Step::Ends { transaction, .. }
-            | Step::Ended { transaction, .. }
-            | Step::Abandoned { transaction }
-            | Step::Late { transaction } => vec![Subject::Call(transaction.0)],
-            Step::Read { tp: from, records, .. } => records
+            TransactionStep::Written { attempt, .. } => vec![Subject::Attempt(*attempt)],
+            TransactionStep::Ends { transaction, .. }
+            | TransactionStep::Ended { transaction, .. }
+            | TransactionStep::Abandoned { transaction }
+            | TransactionStep::Late { transaction } => vec![Subject::Call(transaction.0)],
+            TransactionStep::Read { tp: from, records, .. } => records
                 .iter()
                 .filter_map(|(_, attempt)| attempt.map(Subject::Attempt))
                 .chain([tp(from)])
                 .collect(),
-            Step::StableEnd { tp: of, .. } => vec![tp(of)],
+            TransactionStep::StableEnd { tp: of, .. } => vec![tp(of)],
         },
     }
 }
@@ -218,13 +218,15 @@ fn did(kind: &EventKind) -> String {
         EventKind::AccessListed { users, rules, .. } => {
             format!("is told of {} guests with {} rules", users.len(), rules.len())
         }
-        EventKind::AccessRequest { request, user, password, right, .. } => {
-            format!("begins request {request} as {user} with password {password}: {right:?}")
+        EventKind::AccessRequest { request, user, password, right: permission, .. } => {
+            format!("begins request {request} as {user} with password {password}: {permission:?}")
         }
-        EventKind::AccessAnswer { request, response, .. } => format!("has request {request}: {response:?}"),
+        EventKind::AccessAnswer { request, answer: response, .. } => {
+            format!("has request {request}: {response:?}")
+        }
         EventKind::RegistryRequest { call, request, .. } => format!("begins request {call}: {request:?}"),
         EventKind::RegistryAnswer { call, outcome, .. } => {
-            format!("has request {call} {}", became(outcome, |reply| format!(": {reply:?}")))
+            format!("has request {call} {}", became(outcome, |response| format!(": {response:?}")))
         }
         EventKind::Command { call, invocation, .. } => format!("begins request {call}: {invocation:?}"),
         EventKind::CommandEnded { call, outcome, .. } => {
@@ -253,28 +255,30 @@ fn worked(step: &QueueStep) -> String {
     }
 }
 
-fn took(step: &Step) -> String {
+fn took(step: &TransactionStep) -> String {
     let end = |commit: &bool| if *commit { "commit" } else { "abort" };
     match step {
-        Step::Starts { id } => format!("asks for the transactional id {id}"),
-        Step::Started => "has its transactional id".to_owned(),
-        Step::Write { transaction, attempt, tp, copy_of, .. } => {
+        TransactionStep::Starts { id } => format!("asks for the transactional id {id}"),
+        TransactionStep::Started => "has its transactional id".to_owned(),
+        TransactionStep::Write { transaction, attempt, tp, copy_of, .. } => {
             let copy = copy_of.map_or(String::new(), |of| format!(", a copy of attempt {}", of.0));
             format!("sends attempt {} to {tp} in {transaction}{copy}", attempt.0)
         }
-        Step::Written { attempt, offset } => {
+        TransactionStep::Written { attempt, offset } => {
             format!("has attempt {} acknowledged at offset {offset}", attempt.0)
         }
-        Step::Ends { transaction, commit } => format!("asks to {} {transaction}", end(commit)),
-        Step::Ended { transaction, commit, outcome } => {
+        TransactionStep::Ends { transaction, commit } => format!("asks to {} {transaction}", end(commit)),
+        TransactionStep::Ended { transaction, commit, outcome } => {
             format!("has the {} of {transaction} {}", end(commit), became(outcome, |()| String::new()))
         }
-        Step::Abandoned { transaction } => format!("abandons {transaction}"),
-        Step::Late { transaction } => format!("sends a late request of {transaction}"),
-        Step::Read { tp, range, records } => {
+        TransactionStep::Abandoned { transaction } => format!("abandons {transaction}"),
+        TransactionStep::Late { transaction } => format!("sends a late request of {transaction}"),
+        TransactionStep::Read { tp, range, records } => {
             format!("passes {range:?} of {tp} and gets {} records", records.len())
         }
-        Step::StableEnd { tp, offset, .. } => format!("is told that {tp} is stable up to {offset}"),
+        TransactionStep::StableEnd { tp, offset, .. } => {
+            format!("is told that {tp} is stable up to {offset}")
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use super::common::{
     quiet_cluster, seconds, small_cluster,
 };
 use crate::conditions::sick_minority::{BOUNDS, CHECKED_FOR, NOTICED_WITHIN};
-use crate::conditions::{bounded, deaf_node, slow_cluster, slow_disks};
+use crate::conditions::{deaf_node, latency_bounds, slow_cluster, slow_disks};
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::run_plan::RunPlan;
@@ -55,7 +55,7 @@ pub const CUT_OFF_LEADER: Scenario = Scenario {
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
         plan.members = 0;
-        bounded::use_defaults(plan);
+        latency_bounds::use_defaults(plan);
         plan.kafka_invalid_producers(0);
         let kafka = plan.kafka.as_mut().expect("it was just added");
         (kafka.producers, kafka.sticky_producers, kafka.readers, kafka.members) = (2, true, 0, 0);
@@ -69,7 +69,7 @@ fn cut_off_leader(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.run_for(NOTICED_WITHIN)?;
     let since_us = harness.world.now_us();
     harness.run_for(CHECKED_FOR)?;
-    bounded::check_since(harness, since_us, BOUNDS, &format!("node {leader} is cut off"))
+    latency_bounds::check_since(harness, since_us, BOUNDS, &format!("node {leader} is cut off"))
 }
 
 pub const SLOW_MAJORITY: Scenario = Scenario {
@@ -83,7 +83,7 @@ pub const SLOW_MAJORITY: Scenario = Scenario {
 /// The third disk stays fast, so that a controller could hope to gain by a hand-over.
 fn slow_majority(harness: &mut Harness<'_>) -> Result<(), Failure> {
     controller_except(harness, &[3])?.ok_or_else(|| not_provoked("a controller on node 1 or 2"))?;
-    bounded::warm_up(harness)?;
+    latency_bounds::warm_up(harness)?;
     for id in [1, 2] {
         harness.slow_disk(id, ms(250));
     }
@@ -98,7 +98,7 @@ pub const SLOW_SURVIVORS: Scenario = Scenario {
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 5, 4);
         (plan.readers, plan.members) = (0, 0);
-        bounded::use_defaults(plan);
+        latency_bounds::use_defaults(plan);
         plan.overrides.producer = |_, plan| (plan.pause, plan.idempotent) = (ms(300), false);
     },
     script: |harness| slow_cluster::lose_fast_controller(harness, ms(1_821)),

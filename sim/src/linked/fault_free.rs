@@ -1,8 +1,9 @@
-//! The parts of a linked run that have no faults: its beginning, its rests and its end.
+//! The fault-free phases of a run with linked clusters: its beginning, the comparisons between its actions, and its
+//! end.
 
-use super::clients::{Job, SUBSCRIBED};
+use super::clients::{ClientKind, SUBSCRIBED};
 use super::operator::LINK;
-use super::{Kind, LOGS, Pair};
+use super::{ClusterPair, LOGS, LinkKind};
 use crate::conditions::shell::{SETTLING, all_logs};
 use crate::conditions::tiering::set_clocks;
 use crate::history::Tp;
@@ -24,13 +25,13 @@ use std::time::Duration;
 use strandline_client::TopicPartition;
 use strandline_client::links::LackKind;
 
-/// Interval between two looks at a condition that lasts once it holds.
+/// Interval between two checks of a condition that stays true once it holds.
 const POLL: Duration = Duration::from_millis(20);
 
 /// All partitions of a cluster, as a reader of committed records gets them.
 pub(super) type Logs = BTreeMap<Tp, Log>;
 
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Forms both clusters, and gives the old one its topics, clients and first records.
     pub(super) fn begin(&mut self) -> Result<(), Failure> {
         self.note(format_args!("{:?}", self.kind));
@@ -50,12 +51,12 @@ impl Pair<'_, '_> {
     }
 
     /// Ends all faults, waits until the copy has caught up, and checks both logs. Returns those of the open cluster.
-    pub(super) fn rest(&mut self) -> Result<Logs, Failure> {
+    pub(super) fn recover_and_compare(&mut self) -> Result<Logs, Failure> {
         self.without_sink(Self::catch_up_and_compare)
     }
 
     fn catch_up_and_compare(&mut self) -> Result<Logs, Failure> {
-        self.calmly(|pair| {
+        self.without_faults(|pair| {
             let healed_us = pair.now_us();
             pair.note(format_args!("rests"));
             Side::BOTH.into_iter().try_for_each(|side| pair.converge(side))?;
@@ -95,25 +96,25 @@ impl Pair<'_, '_> {
 
     /// Lets all clients end, checks what the link says about itself, and finishes a complete migration.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
-        self.rest()?;
-        Side::BOTH.into_iter().try_for_each(|side| self.stop_clients(side, Job::Writer))?;
+        self.recover_and_compare()?;
+        Side::BOTH.into_iter().try_for_each(|side| self.stop_clients(side, ClientKind::Writer))?;
         let open = self.open;
         let side = self.group_side();
         if self.billing.is_some() {
             // The application's member writes too.
-            self.stop_clients(side, Job::Member)?;
+            self.stop_clients(side, ClientKind::Member)?;
         }
         self.finish_queue()?;
         self.within(self.recovers_within, i19::NAME, "writes did not end", |pair| pair.is_still(open))?;
-        let logs = self.rest()?;
-        // A rest compares only the offsets that both logs have.
+        let logs = self.recover_and_compare()?;
+        // `recover_and_compare` compares only the offsets that both logs have.
         self.within(WITHIN, i40::NAME, "the logs did not get the same ends", |pair| {
             i40::same_ends(&pair.bounds(open.other()), &pair.bounds(open))
         })?;
         self.within(self.recovers_within, i19::NAME, "the group did not read all records", |pair| {
             pair.check_group(side, &logs, |tp| logs[tp].bounds.end).map_err(|unread| unread.what)
         })?;
-        self.stop_clients(side, Job::Member)?;
+        self.stop_clients(side, ClientKind::Member)?;
         self.within(WITHIN, i40::NAME, "the group's offsets were not copied", |pair| {
             let [own, other] = [side, side.other()].map(|side| pair.image(side));
             match own.offsets.iter().find(|(key, offset)| other.offsets.get(*key) != Some(*offset)) {
@@ -124,10 +125,12 @@ impl Pair<'_, '_> {
             }
         })?;
         self.check_own_reports(&logs)?;
-        if self.kind == Kind::Migration && open == Side::New {
-            self.insist(open, "finish", async |new, _| match new.admin().links().list().await?.is_empty() {
-                true => Ok(()),
-                false => new.admin().links().finish(LINK, false).await,
+        if self.kind == LinkKind::Migration && open == Side::New {
+            self.retry_until_success(open, "finish", async |new, _| {
+                match new.admin().links().list().await?.is_empty() {
+                    true => Ok(()),
+                    false => new.admin().links().finish(LINK, false).await,
+                }
             })?;
         }
         if let Some(bucket) = self.harness.world.bucket().cloned() {
@@ -168,9 +171,10 @@ impl Pair<'_, '_> {
         self.check_comparison(side)?;
         for tp in self.partitions() {
             let partition = TopicPartition::new(tp.topic.clone(), tp.partition);
-            let verified = self.insist(side, &format!("verify {tp}"), async move |here, _| {
-                here.admin().links().verify(LINK, &partition, true, |_| {}).await
-            })?;
+            let verified =
+                self.retry_until_success(side, &format!("verify {tp}"), async move |local, _| {
+                    local.admin().links().verify(LINK, &partition, true, |_| {}).await
+                })?;
             if verified.records == 0 && !logs[&tp].records.is_empty() {
                 return Err(
                     self.stalled(i40::NAME, format!("verify compares no record of {tp}: {verified:?}"))
@@ -186,10 +190,10 @@ impl Pair<'_, '_> {
         Ok(())
     }
 
-    /// Checks that the link finds nothing lacking but records that an act has deleted, and accepts that loss.
+    /// Checks that the link finds nothing lacking but records that an action has deleted, and accepts that loss.
     fn check_comparison(&mut self, side: Side) -> Result<(), Failure> {
-        let lacks = self.insist(side, "compare", async |here, _| {
-            here.admin().links().compare(LINK, &[], WITHIN, |_| true).await
+        let lacks = self.retry_until_success(side, "compare", async |local, _| {
+            local.admin().links().compare(LINK, &[], WITHIN, |_| true).await
         })?;
         for lack in lacks {
             let has_deleted =
@@ -199,15 +203,15 @@ impl Pair<'_, '_> {
                     self.stalled(i40::NAME, format!("the clusters are equal, but {side} finds {lack:?}"))
                 );
             }
-            self.insist(side, "accept the loss", async |here, _| {
-                here.admin().links().accept_losses(LINK, &[LOGS.to_owned()]).await
+            self.retry_until_success(side, "accept the loss", async |local, _| {
+                local.admin().links().accept_losses(LINK, &[LOGS.to_owned()]).await
             })?;
         }
         Ok(())
     }
 
     pub(super) fn read_logs(&mut self, side: Side) -> Result<Logs, Failure> {
-        self.insist(side, "read", async |here, _| all_logs(here).await)
+        self.retry_until_success(side, "read", async |local, _| all_logs(local).await)
     }
 
     fn check_logs(&self, logs: &[Logs; 2], complete_until_us: u64) -> Check {
@@ -241,7 +245,7 @@ impl Pair<'_, '_> {
 }
 
 /// Waits.
-impl Pair<'_, '_> {
+impl ClusterPair<'_, '_> {
     /// Runs until `done` returns `Ok`, or returns its last error after `at_most`.
     pub(super) fn poll(
         &mut self,
@@ -257,7 +261,7 @@ impl Pair<'_, '_> {
         }
     }
 
-    /// Like [`Pair::poll`], but an error violates the invariant.
+    /// Like [`ClusterPair::poll`], but an error violates the invariant.
     pub(super) fn within(
         &mut self,
         at_most: Duration,
@@ -269,7 +273,7 @@ impl Pair<'_, '_> {
         // The link's own account of the delay goes into the trace.
         for side in Side::BOTH.into_iter().filter(|side| self.is_linked(*side)).collect::<Vec<_>>() {
             let status =
-                self.attempt(side, "status", async |here, _| here.admin().links().status(LINK).await)?;
+                self.attempt(side, "status", async |local, _| local.admin().links().status(LINK).await)?;
             self.harness.world.trace().note("state", format_args!("{side}: {status:?}"));
         }
         Err(self.stalled(invariant, format!("{what} within {} s: {missing}", at_most.as_secs())))
@@ -321,7 +325,7 @@ impl Pair<'_, '_> {
     /// Waits until the open cluster has acknowledged a record for each topic that was sent after `since_us`, if it has
     /// producers.
     fn await_writes(&mut self, since_us: u64) -> Result<(), Failure> {
-        if !self.has_clients(self.open, Job::Writer) {
+        if !self.has_clients(self.open, ClientKind::Writer) {
             return Ok(());
         }
         self.within(self.recovers_within, i19::NAME, "producers are not served again", |pair| {
@@ -358,7 +362,7 @@ impl Pair<'_, '_> {
         })?;
         let ends = self.bounds(open);
         self.within(WITHIN, i40::NAME, "the copy did not catch up", |pair| {
-            // A new leader may have a lower log start. The way back leaves it alone.
+            // A new leader may have a lower log start. The migration back does not change it.
             let start = |tp| {
                 pair.leader(open, tp).filter(|_| pair.is_pulled()).map_or(0, |(_, one)| one.first_offset)
             };

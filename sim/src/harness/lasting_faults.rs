@@ -1,6 +1,5 @@
-//! Checks that acknowledgements continue during a lasting fault of one node (a full or slow disk) that the
-//! other nodes can make up for. Nobody repairs such a fault within seconds, so the cluster must not depend on
-//! it.
+//! Checks that acknowledgements continue during a lasting fault of one node (a full or slow disk) that the other nodes
+//! can compensate for. Nobody repairs such a fault within seconds, so the cluster must not depend on it.
 
 use super::Harness;
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Tp};
@@ -16,12 +15,12 @@ pub const SERVED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Records sent with acks=all since the fault began, and when each partition last acknowledged one.
 #[derive(Debug, Default)]
-struct Waits {
+struct PendingWrites {
     open: BTreeMap<Attempt, (Tp, u64)>,
     acknowledged_us: BTreeMap<Tp, u64>,
 }
 
-impl Waits {
+impl PendingWrites {
     fn follow(&mut self, event: &Event) {
         match &event.kind {
             EventKind::Send { attempt, tp, acks: Acks::All, .. } => {
@@ -55,7 +54,7 @@ impl Harness<'_> {
         fault: &str,
         wrong: impl Fn(&Harness<'_>) -> Option<String>,
     ) -> Result<(), Failure> {
-        let mut waits = Waits::default();
+        let mut waits = PendingWrites::default();
         let mut followed = self.history.len();
         let until = self.world.now_us() + duration.as_micros() as u64;
         while self.world.now_us() < until {
@@ -82,10 +81,10 @@ mod tests {
 
     #[test]
     fn a_partition_is_unserved_if_records_wait_and_none_is_acknowledged() {
-        let mut waits = Waits::default();
+        let mut waits = PendingWrites::default();
         let session = Session(1);
         let second = 1_000_000;
-        let send = |waits: &mut Waits, number, partition, at_us| {
+        let send = |waits: &mut PendingWrites, number, partition, at_us| {
             let attempt = Attempt(number);
             let tp = Tp::new("t", partition);
             let acks = Acks::All;

@@ -22,7 +22,7 @@ const ROW: usize = 64;
 /// Kinds of entries.
 const APPEND: u8 = 1;
 const REFERENCE: u8 = 9;
-/// Numbers of the segments that appends write (`storage/src/numbers.rs`).
+/// Numbers of the segments that appends write (`storage/src/file_numbers.rs`).
 const APPENDED_NUMBERS: [Range<u64>; 2] = [0..50_000_000, 100_000_000..1 << 55];
 
 /// Topic id and partition.
@@ -108,10 +108,10 @@ pub fn in_journal(disk: &SimDisk) -> BTreeSet<StoredBatch> {
 }
 
 /// The parts of segments to which the journal refers: their ends, by log, file number and position.
-pub(super) struct References(BTreeMap<(LogId, u64, usize), usize>);
+pub(super) struct JournalReferences(BTreeMap<(LogId, u64, usize), usize>);
 
-impl References {
-    pub fn of(disk: &SimDisk) -> References {
+impl JournalReferences {
+    pub fn of(disk: &SimDisk) -> JournalReferences {
         let mut ends = BTreeMap::new();
         visit_groups(disk, |table, _| {
             for entry in table.chunks(ROW).filter(|entry| entry[0] == REFERENCE) {
@@ -120,7 +120,7 @@ impl References {
                 ends.insert((log_of_entry(entry), number, start), start + number_at(entry, 56) as usize);
             }
         });
-        References(ends)
+        JournalReferences(ends)
     }
 
     /// Whether an entry refers to the byte `at` of this segment.
