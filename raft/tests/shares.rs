@@ -4,7 +4,7 @@ use crate::common::{Cluster, eager_snapshots};
 use strandline_metadata::command::tp;
 use strandline_metadata::share::{OpenState, ShareCursor, ShareProgress, ShareSave, queue_defaults};
 use strandline_metadata::{Command, Delta, Image, Response, machine};
-use strandline_raft::{Applied, SledStore, StateStore, StoredState};
+use strandline_raft::{AppliedPosition, SledStore, StateStore, StoredState};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicId};
 use uuid::Uuid;
 
@@ -91,7 +91,7 @@ fn the_state_store_has_a_share_group_after_each_of_its_steps() {
         let command = step(&image);
         machine::apply(&mut image, index, &command, &mut delta);
         assert!(delta.key_count() > 0, "{command:?}");
-        let state = StoredState { applied: Applied::default(), image: image.clone().into() };
+        let state = StoredState { applied: AppliedPosition::default(), image: image.clone().into() };
         store.write(&state, &std::mem::take(&mut delta)).unwrap();
         assert_eq!(store.load().unwrap(), Some(state), "{command:?}");
     }

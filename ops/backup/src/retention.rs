@@ -25,7 +25,7 @@ struct MinRetention {
 impl MinRetention {
     /// Adds a partition. Only its first timestamp counts, because retention deletes from the start of a log.
     fn add(&mut self, first_ms: Option<i64>, wall_ms: i64, bytes: u64) {
-        let age_ms = first_ms.filter(|ms| (0..now_ms).contains(ms)).map_or(0, |ms| wall_ms.abs_diff(ms));
+        let age_ms = first_ms.filter(|ms| (0..wall_ms).contains(ms)).map_or(0, |ms| wall_ms.abs_diff(ms));
         // An eighth more, for the headers of new objects.
         (self.ms, self.bytes) = (self.ms.max(age_ms), self.bytes.max(bytes.saturating_add(bytes / 8)));
     }
