@@ -197,7 +197,7 @@ impl Call<'_> {
                 Box::new(std::iter::once((subject, numbers)))
             }
             Selection::Id(id) => {
-                let (subject, _) = self.place_of_id(registry, *id, &request.subject)?;
+                let (subject, _) = self.locate_id(registry, *id, &request.subject)?;
                 Box::new(holding(&mut std::iter::once(&SchemaKey::new(subject.context, *id))).into_iter())
             }
             Selection::Guid(guid) => match holding(&mut registry.schemas_of_guid(parse_guid(guid)?)) {
@@ -206,7 +206,7 @@ impl Call<'_> {
             },
             Selection::ReferringTo(version) => {
                 let (subject, number) =
-                    self.place_of_version(registry, &request.subject, version_number(*version)?, true)?;
+                    self.locate_version(registry, &request.subject, version_number(*version)?, true)?;
                 Box::new(holding(&mut registry.referrers(&subject, number)).into_iter())
             }
         };
