@@ -20,7 +20,7 @@ impl AccessProgress {
         match &event.kind {
             EventKind::AccessChanged { outcome: Outcome::Acknowledged(()), .. } => self.changed = true,
             EventKind::AccessRequest { request, right: permission, .. } => {
-                drop(self.asked.insert(*request, *permission))
+                self.asked.insert(*request, *permission);
             }
             EventKind::AccessAnswer { request, answer: response, .. } => {
                 match self.asked.remove(request).filter(|_| !matches!(response, AccessDecision::Unknown(_))) {
