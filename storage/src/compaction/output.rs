@@ -122,7 +122,7 @@ impl Output {
         if state.compaction_revision() != Some(revision) {
             return Err(PassError::Changed);
         }
-        assert!(state.damage.ranges.is_empty(), "a log with a hole is not compacted");
+        assert!(state.damage.ranges.is_empty(), "a log with a damaged range is not compacted");
         let is_replaced = state.replace_segments(shared, tp, replaced, self.segment);
         if !is_replaced {
             return Err(PassError::Changed);

@@ -186,7 +186,7 @@ impl Damage {
         }
         let closest = (first + 1..first + count)
             .min_by_key(|&at| ranges[at].from.position.abs_diff(ranges[at - 1].to.position))
-            .expect("the segment has several holes");
+            .expect("the segment has several damaged ranges");
         let to = ranges.remove(closest).to;
         ranges[closest - 1] = DamagedRange { to, may_hold_marker: true, ..ranges[closest - 1] };
     }

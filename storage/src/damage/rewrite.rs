@@ -212,7 +212,7 @@ impl Rewrite {
         let offsets = header.base_offset()..header.next_offset();
         assert!(
             range.from.offset <= offsets.start && offsets.end <= range.to.offset,
-            "a patch lies in its hole"
+            "a patch lies in its damaged range"
         );
         assert!(
             self.patches.last().is_none_or(|last| last.to.offset <= offsets.start),

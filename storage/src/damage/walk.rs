@@ -249,7 +249,7 @@ impl SegmentWalk<'_> {
                 }
                 self.measure_damage(at, limit)?
             };
-            assert!(at.offset < range.to.offset, "each hole advances the walk");
+            assert!(at.offset < range.to.offset, "each damaged range advances the walk");
             at = range.to;
             if visit(SegmentPart::Damaged(range))?.is_break() {
                 break;
@@ -301,8 +301,8 @@ impl SegmentWalk<'_> {
                 range = narrowed;
             }
         }
-        assert!(from.precedes(range.to), "a hole has offsets and bytes");
-        assert!(range.to.leads_to(limit), "a new hole ends before the next known one");
+        assert!(from.precedes(range.to), "a damaged range has offsets and bytes");
+        assert!(range.to.leads_to(limit), "a new damaged range ends before the next known one");
         self.snapshot.found.borrow_mut().add(range);
         Ok(range)
     }

@@ -60,7 +60,7 @@ impl LogState {
         }
         assert!(
             self.active().is_none_or(|active| self.damage.of(active).is_empty()),
-            "a segment with a hole is closed after recovery"
+            "a segment with a damaged range is closed after recovery"
         );
         let Some(mark) = self.lost_end_mark else { return false };
         if mark >= self.end {

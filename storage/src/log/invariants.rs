@@ -33,10 +33,14 @@ impl LogState {
             let follows = segments.next_back().is_none_or(|before| before.closed && before.end == last.base);
             assert!(follows, "a segment continues a closed one");
         }
-        assert!(self.damage.is_sound(self.segments.iter()), "holes lie in segments: {:?}", self.damage);
+        assert!(
+            self.damage.is_sound(self.segments.iter()),
+            "damaged ranges lie in segments: {:?}",
+            self.damage
+        );
         if let Some(active) = self.active() {
             assert!(active.number < self.next_number, "numbers of files never repeat");
-            assert!(self.damage.of(active).is_empty(), "a segment with a hole is closed");
+            assert!(self.damage.of(active).is_empty(), "a segment with a damaged range is closed");
             let is_indexed = self
                 .append_state
                 .as_ref()
