@@ -26,6 +26,7 @@ mod ranges;
 mod ranges_model;
 mod ranges_state;
 mod ranges_transactions;
+mod read_race;
 mod reclaim;
 mod recovery_corpus;
 mod reopening;

@@ -551,3 +551,29 @@ fn copy_files(log: &PartitionLog, segments: &[Segment], dir: &Path) -> Result<us
     }
     Ok(count)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::disk::SimDisk;
+    use crate::error::RepairError;
+    use crate::log::testing::{batch_of, open_store, partition};
+    use strandline_record::{LeaderEpoch, LogConfig, Offset};
+
+    #[test]
+    fn the_active_segment_is_not_rewritten_in_place_of_a_deleted_one() {
+        let (store, host, _) = open_store(&SimDisk::new(1));
+        let config = LogConfig { segment_bytes: 1, ..LogConfig::default() };
+        let log = store.open_log(partition(0), &config).unwrap();
+        for sequence in 0..2 {
+            log.check_and_append(&batch_of(1, 0, sequence, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        }
+        host.run_all().unwrap();
+        log.advance_log_start(Offset(1)).unwrap();
+        let before = log.lock().segments.clone();
+
+        let rewritten = log.rewrite_segment(Offset(0));
+
+        assert!(matches!(rewritten, Err(RepairError::Changed)), "{rewritten:?}");
+        assert_eq!(log.lock().segments, before);
+    }
+}
