@@ -302,3 +302,32 @@ fn inconsistent_responses_are_retried() {
         assert!(follower.request().is_some());
     }
 }
+
+#[test]
+fn responses_with_impossible_offsets_are_retried_and_change_nothing() {
+    let six = Offset(6);
+    let empty =
+        FollowerStart { log_start: six, log_end: six, last_epoch: None, high_watermark: six, ..START };
+    let unclean = FollowerStart { unclean_epoch: LeaderEpoch(5), ..START };
+    for start in [empty, START, unclean] {
+        for offset in [-1, i64::MIN, i64::MAX - 1, i64::MAX].map(Offset) {
+            for outcome in [
+                FetchOutcome::Diverging { epoch: None, end: offset },
+                FetchOutcome::Diverging { epoch: Some(LeaderEpoch(1)), end: offset },
+                FetchOutcome::BelowLogStart { log_start: offset },
+                FetchOutcome::OffsetsOnly { high_watermark: offset, log_start: Offset(0) },
+                FetchOutcome::OffsetsOnly { high_watermark: six, log_start: offset },
+                FetchOutcome::Data { base: start.log_end, high_watermark: offset, log_start: Offset(0) },
+                FetchOutcome::Data { base: start.log_end, high_watermark: six, log_start: offset },
+            ] {
+                let (mut follower, number) = asked(start);
+                let response = response(number, outcome);
+                assert_eq!(follower.diverges_at(&response, own_end), None, "{outcome:?}");
+                let action = follower.handle_response(&response, start.log_start, own_end);
+                assert_eq!(action, Action::Retry, "{outcome:?}");
+                assert_eq!(follower.high_watermark(), start.high_watermark);
+                assert_eq!(follower.request().map(|request| request.next_offset), Some(start.log_end));
+            }
+        }
+    }
+}
