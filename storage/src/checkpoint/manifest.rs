@@ -205,6 +205,9 @@ pub fn read(disk: &dyn Disk, reads: &RetryingReads, root: &Path) -> io::Result<C
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::SimDisk;
+    use crate::log::testing::{open_store, partition};
+    use strandline_record::LogConfig;
 
     #[test]
     fn checkpoints_of_versions_that_knew_only_append_times_are_read() {
@@ -225,5 +228,21 @@ mod tests {
             let manifest = Manifest { timestamps_count_from_ms, ..manifest.clone() };
             assert_eq!(Manifest::decode(&manifest.encode().unwrap()), Ok(manifest));
         }
+    }
+
+    #[test]
+    fn a_checkpoint_with_an_impossible_entry_number_of_a_log_is_refused() {
+        let disk = SimDisk::new(1);
+        let (store, host, _) = open_store(&disk);
+        store.open_log(partition(0), &LogConfig::default()).unwrap();
+        host.run_all().unwrap();
+        store.close_clean(None).unwrap();
+        let found = read(&disk, &RetryingReads::new(&disk), Path::new("/data")).unwrap();
+        let mut manifest = found.newest.unwrap();
+
+        manifest.logs[0].applied_seq = u64::MAX - 1;
+
+        let decoded = Manifest::decode(&manifest.encode().unwrap());
+        assert_eq!(decoded, Err("one of its counters is impossibly high".to_owned()));
     }
 }

@@ -372,8 +372,9 @@ impl std::error::Error for Fatal {
 
 #[cfg(test)]
 mod tests {
-    use crate::disk::SimDisk;
-    use crate::journal::files;
+    use crate::disk::{BlockBuffer, Disk, SimDisk};
+    use crate::journal::format::{CommitTarget, encode_group};
+    use crate::journal::{Entry, Op, files};
     use crate::log::testing::{batch_of, open_store, partition};
     use crate::worker::ManualHost;
     use crate::{Store, StoreConfig};
@@ -422,5 +423,40 @@ mod tests {
         host.begin_named("journal");
         host.pass_period().unwrap();
         assert_eq!(log.flushed_end(), Offset(2));
+    }
+
+    /// Opens a store whose journal has one group, which creates a log, and then appends to another log. Returns whether
+    /// the group was replayed.
+    fn replays_group(number: u64, seq: u64) -> bool {
+        let disk = SimDisk::new(1);
+        let (store, ..) = open_store(&disk);
+        let directory = store.shared().directory_id;
+        let generation = store.shared().journal.position().generation;
+        drop(store);
+        disk.power_loss();
+        let op = Op::Create { start: Offset::ZERO, next_number: 1 };
+        let entry = Entry { seq, prev: 0, tp: partition(0), op };
+        let entries = [(&entry, CommitTarget::Journal)].into_iter();
+        let mut buffer = BlockBuffer::default();
+        let group = encode_group(&mut buffer, directory, generation, number, entries);
+        disk.write_file_atomically(&files::path(Path::new("/data"), 0), group).unwrap();
+
+        let (store, host, _) = open_store(&disk);
+        let log = store.open_log(partition(1), &LogConfig::default()).unwrap();
+        log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        host.run_all().unwrap();
+        assert_eq!(log.flushed_end(), Offset(1));
+        store.get(partition(0)).is_some()
+    }
+
+    #[test]
+    fn a_group_with_an_impossible_number_is_not_replayed() {
+        assert!(replays_group(1, 1));
+        assert!(!replays_group(u64::MAX - 1, 1));
+    }
+
+    #[test]
+    fn a_group_with_an_impossible_entry_number_is_not_replayed() {
+        assert!(!replays_group(1, u64::MAX - 1));
     }
 }
