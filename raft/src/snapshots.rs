@@ -273,4 +273,17 @@ mod tests {
         }
         assert!(store.load().unwrap().is_some());
     }
+
+    #[test]
+    fn a_file_with_a_foreign_name_is_no_snapshot() {
+        let disk = disk(1);
+        let store = open(&disk);
+        store.save(&meta(5), &image(5)).unwrap();
+        let bytes = store.newest_bytes();
+        for name in ["9.snapshot", "+0000000000000000009.snapshot"] {
+            disk.write_file_atomically(&store.dir.join(name), &[0]).unwrap();
+        }
+        assert_eq!(store.newest().unwrap(), Some(5));
+        assert_eq!(store.newest_bytes(), bytes);
+    }
 }

@@ -251,4 +251,11 @@ mod tests {
         assert_eq!(parse_segment_name(&segment_name(Offset(42), 9).replace("-", "-0")), None);
         assert_eq!(parse_segment_name(&segment_name(Offset(42), u64::MAX)), None);
     }
+
+    #[test]
+    fn a_foreign_name_is_not_that_of_a_segment() {
+        for name in ["+0000000000000000042-00000009.log", "00000000000000000042-+0000009.log"] {
+            assert_eq!(parse_segment_name(name), None, "{name}");
+        }
+    }
 }

@@ -146,6 +146,20 @@ fn records_below_a_cut_are_kept_until_they_are_copied_again() {
 }
 
 #[test]
+fn a_file_with_a_foreign_name_is_no_part_of_a_lost_range() {
+    let node = Node::open(&SimDisk::new(1));
+    let log = node.log(0);
+    log.append_copy(fetched(0, &[0]), LeaderEpoch(1), NOW).unwrap();
+    log.keep_lost(Offset(0), LeaderEpoch(2)).unwrap();
+    let before = node.store.lost_ranges().unwrap();
+    let (path, _) = files(&node.disk, "orphaned").remove(0);
+    for name in ["+0000000000000000000-2-2.log", "00000000000000000000-2-2-copy.log"] {
+        node.disk.write_file_atomically(&path.with_file_name(name), &[0]).unwrap();
+        assert_eq!(node.store.lost_ranges().unwrap(), before, "{name}");
+    }
+}
+
+#[test]
 fn a_cut_without_records_leaves_nothing_and_only_listed_ids_are_read() {
     let node = Node::open(&SimDisk::new(1));
     assert_eq!(node.store.lost_ranges().unwrap(), []);

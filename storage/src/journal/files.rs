@@ -267,6 +267,17 @@ mod tests {
     }
 
     #[test]
+    fn a_journal_file_with_a_foreign_name_is_not_listed() {
+        let (disk, _) = files_of_three_pieces();
+        let root = Path::new("/data");
+        for name in ["00000001.journal", "+0000001.journal"] {
+            disk.write_file_atomically(&root.join(JOURNAL).join(name), &[0]).unwrap();
+        }
+        let ids: Vec<u32> = list(&disk, root).unwrap().iter().map(|file| file.id).collect();
+        assert_eq!(ids, [1]);
+    }
+
+    #[test]
     fn a_file_is_prepared_one_piece_at_a_time() {
         let (disk, files) = files_of_three_pieces();
         for pieces in [1, 2, 3, 3] {

@@ -192,3 +192,18 @@ fn a_read_error_that_lasts_is_damage_and_changes_nothing() {
         assert_eq!(content(&mut open(&disk).unwrap()).await.entries.len(), 3);
     });
 }
+
+#[test]
+fn a_file_with_a_foreign_name_is_no_segment() {
+    let disk = disk(1);
+    block_on(async {
+        let mut log = open(&disk).unwrap();
+        Op::Append(1, 0..2, 10).run(&mut log).await.unwrap();
+        let before = content(&mut log).await;
+        drop(log);
+        for name in ["0.raftlog", "+0000000000000000000.raftlog"] {
+            disk.write_file_atomically(&Path::new(DIR).join(name), &[0]).unwrap();
+        }
+        assert_eq!(content(&mut open(&disk).unwrap()).await, before);
+    });
+}
