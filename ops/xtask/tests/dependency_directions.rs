@@ -86,7 +86,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
 /// thread or a source of randomness that such a crate could reach by accident.
 const PURE_MAY_USE: &[(&str, &[&str])] = &[
     ("record", &["bytes", "crc-fast", "flate2", "lz4_flex", "serde", "snap", "thiserror", "uuid", "zstd"]),
-    ("metadata", &["bytes", "crc-fast", "postcard", "rpds", "serde", "strsim", "thiserror", "uuid"]),
+    ("metadata", &["bytes", "postcard", "rpds", "serde", "strsim", "thiserror", "uuid"]),
     // SCRAM needs hashes and a comparison in constant time; random bytes are passed in.
     ("core", &["aws-lc-rs", "bytes", "postcard", "regex", "serde", "thiserror", "uuid"]),
     ("wire", &["aws-lc-rs", "bytes", "prost", "tonic", "tonic-prost"]),

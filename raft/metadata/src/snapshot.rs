@@ -24,7 +24,7 @@ use crate::transactions::{ProducerExtras, TransactionalProducer};
 use crate::version::MetadataVersion;
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
-use strandline_record::ProducerId;
+use strandline_record::{ProducerId, crc32c};
 
 const MAGIC: &[u8; 8] = b"STRNDIMG";
 const VERSION: u32 = 3;
@@ -258,8 +258,4 @@ pub fn decode(bytes: &[u8]) -> Result<Image, SnapshotError> {
     image.count_group_bytes();
     image.check().map_err(SnapshotError::Inconsistent)?;
     Ok(image)
-}
-
-fn crc32c(bytes: &[u8]) -> u32 {
-    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }

@@ -17,6 +17,7 @@ use crate::types::{Entry, LogId, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
+pub use strandline_record::crc32c_of_parts as crc32c;
 
 pub const SEGMENT_MAGIC: &[u8; 8] = b"STRNDRFT";
 pub const VERSION: u32 = 1;
@@ -223,12 +224,6 @@ pub fn find_frame(salt: u64, bytes: &[u8], min_lsn: u64) -> Option<usize> {
     (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES - 1)).find(|&at| {
         bytes[at..at + 4] == magic && decode_frame(salt, &bytes[at..]).is_some_and(|(lsn, _)| lsn >= min_lsn)
     })
-}
-
-pub fn crc32c(parts: &[&[u8]]) -> u32 {
-    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-    parts.iter().for_each(|part| digest.update(part));
-    digest.finalize() as u32
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline_metadata::{Delta, Image, snapshot};
+use strandline_record::crc64_of_parts;
 use uuid::Uuid;
 
 const VERSION: u32 = 1;
@@ -67,11 +68,7 @@ impl Checksum {
         if key == b"m" {
             return 0;
         }
-        let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
-        digest.update(&(key.len() as u64).to_be_bytes());
-        digest.update(key);
-        digest.update(value);
-        digest.finalize()
+        crc64_of_parts(&[&(key.len() as u64).to_be_bytes(), key, value])
     }
 }
 

@@ -26,7 +26,7 @@
 //! Invariants of a parsed header: magic is 2, the codec is known, `0 <= base offset <= last offset <
 //! i64::MAX`, and the size is at least [`HEADER_BYTES`].
 
-use crate::{BatchError, Compression, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use crate::{BatchError, Compression, LeaderEpoch, Offset, ProducerEpoch, ProducerId, crc32c};
 use bytes::Bytes;
 
 /// Size of the batch header; the records begin here.
@@ -254,11 +254,6 @@ impl BatchHeader {
 pub fn sequence_plus(sequence: i32, records: i32) -> i32 {
     assert!(sequence >= 0 && records >= 0, "sequences and counts are not negative");
     ((i64::from(sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32
-}
-
-/// CRC-32C (Castagnoli), computed with the widest instructions of the processor.
-pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc_fast::crc32_iscsi(bytes)
 }
 
 /// Source of a batch, which decides how strict [`validate_batch`] is.

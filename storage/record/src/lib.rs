@@ -8,6 +8,7 @@
 mod batch;
 mod builder;
 mod check;
+mod checksum;
 mod compression;
 mod copy;
 mod delay;
@@ -30,6 +31,7 @@ mod varint;
 pub use batch::*;
 pub use builder::*;
 pub use check::*;
+pub use checksum::*;
 pub use compression::*;
 pub use copy::*;
 pub use delay::{DELIVER_AT, DelayCheck, DeliverAtError, deliver_at};

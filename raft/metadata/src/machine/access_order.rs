@@ -29,7 +29,7 @@ impl AccessItem<'_> {
             AccessItem::Removal(user) => (1, user.as_bytes().to_vec()),
             AccessItem::Rule(acl) => (2, postcard::to_stdvec(acl).expect("a rule can be encoded")),
         };
-        crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &[&[kind], &bytes[..]].concat())
+        strandline_record::crc64_of_parts(&[&[kind], &bytes])
     }
 }
 
