@@ -38,7 +38,7 @@ use strandline_storage::disk::{Disk, RealDisk};
 use strandline_storage::worker::{ThreadHost, WorkerHost};
 
 /// Spawns a task. It is boxed, because tokio compiles its code for tasks four times for each type of future.
-pub(crate) fn spawn<T: Send + 'static>(
+pub fn spawn<T: Send + 'static>(
     task: impl Future<Output = T> + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
     tokio::spawn(Box::pin(task) as BoxFuture<'static, T>)

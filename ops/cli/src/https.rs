@@ -70,7 +70,7 @@ pub async fn listen(config: &NodeConfig, node: &Node) -> Result<HttpListeners, F
                 HttpsError::Listen(error) => gateway_host::cannot_listen(&listener.bound, &error),
             })?;
         if listener.tls.is_some() {
-            tokio::spawn(follow_files(bound.tls()));
+            crate::spawn(follow_files(bound.tls()));
         }
         all.0.push((bound, Arc::new(GatewayListener { listener, cluster_logs_in, node: node.clone() })));
     }

@@ -36,6 +36,7 @@ mod version;
 use clap::{CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 use std::process::ExitCode;
+use strandline_node::env::spawn;
 
 /// Runs the command that the arguments of the process name.
 pub fn run() -> ExitCode {

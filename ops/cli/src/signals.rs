@@ -80,7 +80,7 @@ impl Signals {
         let mut user2 = listen(SignalKind::user_defined2())?;
         let (closed, hung_up) = mpsc::channel(1);
         let mut closed = (!under_nohup).then_some(closed);
-        tokio::spawn(async move {
+        crate::spawn(async move {
             loop {
                 let signal = tokio::select! {
                     biased;

@@ -5,19 +5,24 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 
 /// A table of `rows` under `header`; columns of numbers are aligned to the right.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
+    let mut cells = Vec::new();
+    for row in rows {
+        cells.push(Vec::from(row));
+    }
+    render(&header, &cells)
+}
+
+fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(header.map(str::to_uppercase));
-    let numeric =
-        |column: usize| rows.iter().all(|row| row[column].parse::<f64>().is_ok() || row[column] == "-");
-    let numeric: Vec<bool> = (0..N).map(|column| !rows.is_empty() && numeric(column)).collect();
+    table.set_header(header.iter().map(|name| name.to_uppercase()));
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| printable(cell)));
     }
-    for (column, numeric) in table.column_iter_mut().zip(numeric) {
+    for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
-        if numeric {
+        let is_numeric = rows.iter().all(|row| row[at].parse::<f64>().is_ok() || row[at] == "-");
+        if is_numeric && !rows.is_empty() {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }

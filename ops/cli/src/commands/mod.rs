@@ -178,8 +178,8 @@ fn name_bootstrap(error: impl Into<Failure>) -> Failure {
 async fn connect(global: &Global) -> Result<Client, Failure> {
     let client = client(global).await?.build().map_err(name_bootstrap)?;
     let out = Output { json: global.json };
-    tokio::spawn(explain_waits(client.clone(), out));
-    tokio::spawn(warn_of_advertised_address(client.clone(), out));
+    crate::spawn(explain_waits(client.clone(), out));
+    crate::spawn(warn_of_advertised_address(client.clone(), out));
     match client.reach().await {
         Ok(()) => Ok(client),
         Err(error) => Err(Failure::from(error)

@@ -209,7 +209,7 @@ pub async fn stopped(mut signals: Signals) {
     let first = signals.next().await;
     tell_systemd(NotifyState::Stopping);
     tracing::info!(signal = ?first, "stopping; a second signal ends the process at once");
-    tokio::spawn(async move {
+    crate::spawn(async move {
         let second = signals.next().await;
         tracing::warn!("ending at once after a second signal");
         logging::writer::flush_briefly();
@@ -221,7 +221,7 @@ pub async fn stopped(mut signals: Signals) {
 /// supervisor would kill it at some point anyway, and then nothing would say why.
 async fn stopped_within(signals: Signals, timeout: Duration) {
     stopped(signals).await;
-    tokio::spawn(async move {
+    crate::spawn(async move {
         tokio::time::sleep(timeout).await;
         tracing::error!(
             "the node did not stop within shutdown.timeout.ms ({} ms); it recovers at its next start",

@@ -118,7 +118,7 @@ fn draw(
     let bar = out.progress(None);
     let drawn = bar.clone();
     let counters = counters.clone();
-    tokio::spawn(async move {
+    crate::spawn(async move {
         let mut before = 0;
         let mut at = begun;
         while !drawn.is_finished() {

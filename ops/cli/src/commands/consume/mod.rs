@@ -138,7 +138,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
     };
     let (mut consumer, ends, stages) = prepared?;
     let is_writing = Arc::new(AtomicBool::new(false));
-    tokio::spawn(exit_if_blocked(is_writing.clone(), out));
+    crate::spawn(exit_if_blocked(is_writing.clone(), out));
     let is_endless = !args.exit_at_end && args.max_messages.is_none();
 
     let read = tokio::select! {

@@ -63,7 +63,7 @@ impl NodeProcess {
         let pid = child.id().expect("it has not been waited for");
         write_pid(node, pid).map_err(|e| fail("writing its pid", e))?;
         let (signals, inbox) = mpsc::unbounded_channel();
-        tokio::spawn(async move { died(pid, wait_and_signal(child, inbox).await) });
+        crate::spawn(async move { died(pid, wait_and_signal(child, inbox).await) });
         Ok(NodeProcess { pid, log_from, signals })
     }
 

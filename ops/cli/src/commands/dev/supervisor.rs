@@ -184,7 +184,7 @@ impl Supervisor {
             Event::Ready(after) => {
                 self.ready = true;
                 if let Some(route) = self.route.take() {
-                    tokio::spawn(route.serve());
+                    crate::spawn(route.serve());
                 }
                 self.printed.flush().await;
                 let pid = |id| self.network.faults_of(id).pid;
@@ -253,7 +253,7 @@ impl Supervisor {
             text = format!("{text}; starting it again in {} s", pause.as_secs_f64());
             self.restarting += 1;
             let sender = self.sender.clone();
-            tokio::spawn(async move {
+            crate::spawn(async move {
                 tokio::time::sleep(pause).await;
                 let _ = sender.send(Event::StartAgain(node));
             });

@@ -78,9 +78,10 @@ pub fn read_in_background(
     findings: oneshot::Sender<InputSummary>,
 ) {
     lines::in_background(move || {
-        let send = |block: Bytes| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
+        let send: &mut dyn FnMut(Bytes) -> io::Result<()> =
+            &mut |block| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
         let sheet = sheet.as_deref();
-        let read_it = || match file_of(&io::stdin())? {
+        let mut read_it = || match file_of(&io::stdin())? {
             Some(file) => read_twice(file, encoding, sheet, &columns, send),
             None => match read_ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
                 PipeInput::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, send),
@@ -106,7 +107,7 @@ fn read_twice(
     encoding: Option<&'static Encoding>,
     sheet: Option<&str>,
     columns: &Columns,
-    send: impl FnMut(Bytes) -> io::Result<()>,
+    send: &mut dyn FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<InputSummary> {
     let start = input.stream_position()?;
     let text = match open(&mut input, sheet)? {
@@ -114,7 +115,7 @@ fn read_twice(
         OpenedFile::Stream(text) => text,
     };
     let mut number = 0_u64;
-    let look = |block: Bytes| -> io::Result<()> {
+    let mut look = |block: Bytes| -> io::Result<()> {
         if let Columns::Records(destination) = columns {
             for line in block.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
                 number += 1;
@@ -125,11 +126,11 @@ fn read_twice(
         Ok(())
     };
     let InputSummary { decimals, dates, has_ambiguous_amount, .. } =
-        read(text_of(text, encoding), columns, Decimals::Known(None), None, look)?;
+        read(text_of(text, encoding), columns, Decimals::Known(None), None, &mut look)?;
     if has_ambiguous_amount && decimals != Decimals::Known(None) {
         // A row of totals may add up only now that the amounts have their true values.
         let text = reopen(&mut input, start, sheet)?;
-        read(text_of(text, encoding), columns, decimals, dates, |_| Ok(()))?;
+        read(text_of(text, encoding), columns, decimals, dates, &mut |_| Ok(()))?;
     }
     let text = reopen(&mut input, start, sheet)?;
     read(text_of(text, encoding), columns, decimals, dates, send)
@@ -190,7 +191,7 @@ fn read(
     columns: &Columns,
     decimals: Decimals,
     dates: Option<DateOrder>,
-    mut send: impl FnMut(Bytes) -> io::Result<()>,
+    send: &mut dyn FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<InputSummary> {
     let splits_exports = columns.rules().is_some_and(splits_exports);
     let mut send = |block: Bytes| send(if splits_exports { without_exports(block)? } else { block });
@@ -416,11 +417,12 @@ mod tests {
 
     fn events_of(text: &str, columns: &Columns) -> Result<Vec<String>, String> {
         let mut all = Vec::new();
-        let send = |block: Bytes| {
+        let mut send = |block: Bytes| {
             all.extend_from_slice(&block);
             Ok(())
         };
-        read(text.as_bytes(), columns, Decimals::Unknown, None, send).map_err(|error| error.to_string())?;
+        read(text.as_bytes(), columns, Decimals::Unknown, None, &mut send)
+            .map_err(|error| error.to_string())?;
         Ok(String::from_utf8(all).unwrap().lines().map(str::to_owned).collect())
     }
 
@@ -466,11 +468,11 @@ mod tests {
             let rules = Rules::compile(RulesConfig { decimal_comma, ..RulesConfig::default() }).unwrap();
             let columns = Columns::Of(Arc::new(rules), ColumnArgs::default());
             let mut all = Vec::new();
-            let send = |block: Bytes| {
+            let mut send = |block: Bytes| {
                 all.extend_from_slice(&block);
                 Ok(())
             };
-            read_twice(Cursor::new(text), None, None, &columns, send).unwrap();
+            read_twice(Cursor::new(text), None, None, &columns, &mut send).unwrap();
             assert_eq!(String::from_utf8(all).unwrap().lines().next(), Some(first), "{text}");
         }
     }

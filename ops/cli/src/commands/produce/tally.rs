@@ -155,7 +155,7 @@ pub fn show_progress(counts: &Arc<Counts>, out: Output, begun: Instant) -> Progr
     let bar = out.progress(None);
     let drawn = bar.clone();
     let counts = counts.clone();
-    let drawing = tokio::spawn(async move {
+    let drawing = crate::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
             let seconds = begun.elapsed().as_secs_f64();

@@ -73,7 +73,7 @@ async fn accept(listener: TcpListener, proxy: Arc<Proxy>) {
         };
         let writes = Mutex::new(Writes::at(proxy.port));
         let connection = Connection { proxy: proxy.clone(), remote, local, origin: OnceCell::new(), writes };
-        tokio::spawn(async move {
+        crate::spawn(async move {
             if let Err(error) = connection.serve(stream).await {
                 tracing::debug!(%error, %remote, %local, "a connection of a proxy has ended");
             }
