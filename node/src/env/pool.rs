@@ -132,7 +132,7 @@ impl<K: Ord + Clone + Send + 'static> Pool<K> {
             }
             match catch_unwind(AssertUnwindSafe(job)) {
                 Ok(done) => drop(result_tx.send(done)),
-                Err(_) => tracing::error!(thread = name, "a job panicked; its request fails"),
+                Err(_) => log_panic(name),
             }
         }));
         result_rx
@@ -149,6 +149,10 @@ impl<K: Ord + Clone + Send + 'static> Pool<K> {
             self.wakers[thread].wake();
         }
     }
+}
+
+fn log_panic(thread: &str) {
+    tracing::error!(thread, "a job panicked; its request fails");
 }
 
 #[cfg(test)]

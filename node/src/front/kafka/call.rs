@@ -160,15 +160,18 @@ impl Call {
         version: i16,
     ) -> Result<EncodedResponse, Refusal> {
         let mut bytes = EncodedResponse::begin();
-        let key = self.key().unwrap_or(ApiKey::ApiVersions);
-        let failed = |error: String| {
-            tracing::error!(?key, version, %error, "cannot encode a response");
-            Refusal::Encode { key, version, error }
-        };
         let header = ResponseHeader::default().with_correlation_id(self.correlation);
-        header.encode(&mut bytes, R::header_version(version)).map_err(|error| failed(error.to_string()))?;
-        response.encode(&mut bytes, version).map_err(|error| failed(error.to_string()))?;
+        header
+            .encode(&mut bytes, R::header_version(version))
+            .and_then(|()| response.encode(&mut bytes, version))
+            .map_err(|error| self.encoding_failed(version, error.to_string()))?;
         Ok(EncodedResponse::new(bytes, Vec::new()))
+    }
+
+    fn encoding_failed(&self, version: i16, error: String) -> Refusal {
+        let key = self.key().unwrap_or(ApiKey::ApiVersions);
+        tracing::error!(?key, version, %error, "cannot encode a response");
+        Refusal::Encode { key, version, error }
     }
 
     /// Correlation id, for responses that are encoded by hand.
