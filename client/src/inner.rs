@@ -433,7 +433,8 @@ pub(crate) struct Task(tokio::task::JoinHandle<()>);
 
 impl Task {
     pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Self {
-        Task(tokio::spawn(future))
+        // Boxed, so that all tasks share one copy of tokio's code.
+        Task(tokio::spawn(Box::pin(future) as BoxFuture<'static, ()>))
     }
 }
 

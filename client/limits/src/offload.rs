@@ -15,7 +15,7 @@ use std::pin::{Pin, pin};
 use std::sync::OnceLock;
 use std::task::Poll;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Minimum number of permits. With one, a single slow request would hold up all others.
 const MIN_PERMITS: usize = 2;
@@ -85,14 +85,20 @@ pub async fn run_if<T>(is_costly: bool, work: impl Future<Output = T>) -> T {
 /// Runs `work`, which may compute for long between its waits, without holding up other tasks. The rest of the
 /// caller's task pauses meanwhile.
 pub async fn run<T>(work: impl Future<Output = T>) -> T {
+    match permits() {
+        Some(permits) => with_permit(permits, work).await,
+        None => work.await,
+    }
+}
+
+/// The permits of the process, or `None` on a runtime without workers.
+fn permits() -> Option<&'static Semaphore> {
     static PERMITS: OnceLock<Semaphore> = OnceLock::new();
     let runtime = Handle::current();
     if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
-        return work.await;
+        return None;
     }
-    let permits =
-        PERMITS.get_or_init(|| Semaphore::new((runtime.metrics().num_workers() / 2).max(MIN_PERMITS)));
-    with_permit(permits, work).await
+    Some(PERMITS.get_or_init(|| Semaphore::new((runtime.metrics().num_workers() / 2).max(MIN_PERMITS))))
 }
 
 /// Calls `work` while another thread takes over this worker's tasks. It takes no permit, so the caller must bound the
@@ -107,17 +113,7 @@ pub fn block(work: &mut dyn FnMut()) {
 async fn with_permit<T>(permits: &Semaphore, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     loop {
-        let mut acquiring = Box::pin(permits.acquire());
-        // Work within other work shares its permit. Two that each waited for a second one would wait for each other.
-        let permit = poll_fn(|cx| match POLL_STATE.get() {
-            PollState::Offloaded => Poll::Ready(None),
-            _ => acquiring.as_mut().poll(cx).map(Result::ok),
-        })
-        .await;
-        drop(acquiring);
-        if permit.is_none() {
-            return work.await;
-        }
+        let Some(permit) = acquire(permits).await else { return work.await };
         // Another thread takes over this worker's tasks.
         let polled = poll_fn(|cx| {
             Poll::Ready(tokio::task::block_in_place(|| {
@@ -132,6 +128,16 @@ async fn with_permit<T>(permits: &Semaphore, work: impl Future<Output = T>) -> T
         // `work` has the task's waker.
         until_woken().await;
     }
+}
+
+/// Returns `None` within other work, whose permit is shared: waits for second permits could deadlock.
+async fn acquire(permits: &Semaphore) -> Option<SemaphorePermit<'_>> {
+    let mut acquiring = Box::pin(permits.acquire());
+    poll_fn(|cx| match POLL_STATE.get() {
+        PollState::Offloaded => Poll::Ready(None),
+        _ => acquiring.as_mut().poll(cx).map(Result::ok),
+    })
+    .await
 }
 
 async fn until_woken() {

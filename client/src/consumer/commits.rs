@@ -128,7 +128,7 @@ impl ConsumerHandle {
 
     /// Returns the positions of all partitions and marks them as processed.
     fn everything(&self, state: &State) -> Commits {
-        let commits = state.positions.offsets(false, |_| true);
+        let commits = state.positions.offsets(false, &|_| true);
         commits.iter().for_each(|(tp, commit)| state.positions.consume_to(tp, &commit.position));
         commits
     }
@@ -154,7 +154,7 @@ impl ConsumerHandle {
             let mut commits = waited.commits.clone();
             if self.shared.options.auto_commit.is_some() {
                 // These are never older than the waiting commits, because those count as processed, too.
-                commits.extend(state.positions.uncommitted(renew, of));
+                commits.extend(state.positions.uncommitted(renew, &of));
             }
             (commits, waited)
         };

@@ -135,7 +135,7 @@ impl ConsumerHandle {
     pub fn position_with_epoch(&self, partition: &TopicPartition) -> Option<OffsetAndMetadata> {
         let positions = &self.shared.state.lock().positions;
         positions.position(partition)?;
-        let mut offsets = positions.offsets(false, |tp| tp == partition);
+        let mut offsets = positions.offsets(false, &|tp| tp == partition);
         offsets.remove(partition).map(|commit| commit.position)
     }
 

@@ -8,7 +8,7 @@ use super::positions::Positions;
 use crate::client::Client;
 use crate::error::Error;
 use futures::task::AtomicWaker;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -104,18 +104,20 @@ impl SharedState {
 
     /// Changes the state, and makes the application's side read it before it hands out another record.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let (result, waker, streams) = {
-            let mut state = self.state.lock();
-            let result = change(&mut state);
-            self.control.fetch_add(1, Ordering::AcqRel);
-            let streams: Vec<_> =
-                state.streams.values_mut().filter_map(|stream| stream.waiting.take()).collect();
-            (result, state.waiting.take(), streams)
-        };
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        self.announce_change(state);
+        result
+    }
+
+    fn announce_change(&self, mut state: MutexGuard<'_, State>) {
+        self.control.fetch_add(1, Ordering::AcqRel);
+        let streams: Vec<_> = state.streams.values_mut().filter_map(|stream| stream.waiting.take()).collect();
+        let waker = state.waiting.take();
+        drop(state);
         waker.into_iter().chain(streams).for_each(Waker::wake);
         self.changed.notify_waiters();
         self.signal_fetcher();
-        result
     }
 
     pub(crate) fn signal_fetcher(&self) {

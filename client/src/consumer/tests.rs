@@ -55,7 +55,7 @@ fn store(consumer: &ConsumerHandle, response: &FetchedPartition) {
 }
 
 fn processed(consumer: &ConsumerHandle) -> i64 {
-    consumer.shared.state.lock().positions.offsets(true, |_| true)[&tp()].position.offset
+    consumer.shared.state.lock().positions.offsets(true, &|_| true)[&tp()].position.offset
 }
 
 async fn next(consumer: &mut Consumer) -> i64 {

@@ -41,7 +41,7 @@ pub(super) fn apply(
         sought.push((&redriven.tenant, None, &redriven.id));
     }
     let rows =
-        events::find(sql, sought, |tenant, time_ms| state_of(&states, tenant).may_have_expired(time_ms))?;
+        events::find(sql, sought, &|tenant, time_ms| state_of(&states, tenant).may_have_expired(time_ms))?;
     let origins = if rows.is_empty() { BTreeMap::new() } else { sources::all(sql)? };
     let known = rows.into_iter().map(|(key, row)| (key, row.stub)).collect();
     let plan = plan(batches, &locked, known, &origins);

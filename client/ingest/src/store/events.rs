@@ -96,7 +96,7 @@ pub(super) fn sought(write: &Write) -> EventKey<'_> {
 pub(super) fn find(
     sql: &dyn Sql,
     mut sought: Vec<EventKey<'_>>,
-    may_have_expired: impl Fn(&Tenant, i64) -> bool,
+    may_have_expired: &dyn Fn(&Tenant, i64) -> bool,
 ) -> Result<BTreeMap<(Tenant, EventId), EventRow>, StoreError> {
     // In storage order.
     sought.sort_unstable();
@@ -175,7 +175,7 @@ pub(super) fn get(
     lookups: &[EventLookup],
 ) -> Result<BTreeMap<EventId, StoredEvent>, StoreError> {
     let sought = lookups.iter().map(|lookup| (&lookup.tenant, lookup.time_ms, &lookup.id)).collect();
-    let found = find(sql, sought, |_, _| true)?.into_values().collect();
+    let found = find(sql, sought, &|_, _| true)?.into_values().collect();
     Ok(with_sources(sql, found)?.into_iter().map(|event| (event.id, event)).collect())
 }
 

@@ -76,7 +76,7 @@ fn has_details(write: &Write, stub: &Stub) -> bool {
 /// One of the [`steps`] of [`Store::restore`](super::Store::restore).
 pub(super) fn restore(sql: &dyn Sql, batches: &[Batch], skip: usize) -> Result<u64, StoreError> {
     let writes = || batches.iter().flat_map(|batch| &batch.writes).skip(skip).take(STEP);
-    let mut found = events::find(sql, writes().map(events::sought).collect(), |_, _| true)?;
+    let mut found = events::find(sql, writes().map(events::sought).collect(), &|_, _| true)?;
     let mut rows = Vec::new();
     for write in writes() {
         let key = (write.tenant.clone(), write.id);

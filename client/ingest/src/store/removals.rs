@@ -163,7 +163,7 @@ fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) 
     let sources = sources::all(sql)?;
     // Another store may have an undated event under another time.
     let sought = events.iter().flat_map(|(id, time_ms)| [(tenant, Some(*time_ms), id), (tenant, None, id)]);
-    let mut found: Vec<_> = events::find(sql, sought.collect(), |_, _| true)?.into_values().collect();
+    let mut found: Vec<_> = events::find(sql, sought.collect(), &|_, _| true)?.into_values().collect();
     found.retain(|row| {
         let Stub { source, offset, received_ms: timestamp_ms, .. } = row.stub;
         sources.get(&source).is_some_and(|of| {

@@ -97,7 +97,7 @@ impl Tail {
         }
         sql.lock_rollups(tenant, true)?;
         let sought = keys.iter().map(|(time_ms, id)| (tenant, Some(*time_ms), id)).collect();
-        let mut found: Vec<EventRow> = events::find(sql, sought, |_, _| true)?.into_values().collect();
+        let mut found: Vec<EventRow> = events::find(sql, sought, &|_, _| true)?.into_values().collect();
         found.retain(|row| self.has(&row.stub));
         let all = found.len();
         let expired: BTreeSet<i64> =

@@ -21,7 +21,7 @@ impl Slot {
 impl Positions {
     /// Returns the offsets to commit: of everything handed out, or with `only_consumed` of what is processed.
     /// If records are acknowledged one by one or go to a partition stream, always the latter.
-    pub(crate) fn offsets(&self, only_consumed: bool, of: impl Fn(&TopicPartition) -> bool) -> Commits {
+    pub(crate) fn offsets(&self, only_consumed: bool, of: &dyn Fn(&TopicPartition) -> bool) -> Commits {
         let only_consumed = only_consumed || self.acknowledged_singly;
         let commit = |slot: &Slot| {
             let (offset, epoch) = if only_consumed || slot.stream.is_some() {
@@ -41,7 +41,7 @@ impl Positions {
 
     /// Returns the processed offsets that the group does not have yet, for an automatic commit. With
     /// `renew`, including those that it has.
-    pub(crate) fn uncommitted(&self, renew: bool, of: impl Fn(&TopicPartition) -> bool) -> Commits {
+    pub(crate) fn uncommitted(&self, renew: bool, of: &dyn Fn(&TopicPartition) -> bool) -> Commits {
         let mut offsets = self.offsets(true, of);
         offsets.retain(|_, commit| {
             let committed = commit.progress.as_ref().map_or(-1, |progress| progress.committed());

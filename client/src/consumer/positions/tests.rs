@@ -60,7 +60,7 @@ fn hand_out(positions: &mut Positions) -> Vec<i64> {
 
 fn committable(positions: &Positions, only_consumed: bool) -> Option<(i64, Option<i32>)> {
     positions
-        .offsets(only_consumed, |_| true)
+        .offsets(only_consumed, &|_| true)
         .get(&tp(0))
         .map(|o| (o.position.offset, o.position.leader_epoch))
 }
@@ -103,7 +103,7 @@ async fn fetches_run_ahead_of_the_user_and_commits_follow_only_what_is_processed
 #[tokio::test]
 async fn an_unchanged_offset_is_committed_again_only_to_renew_it() {
     let positions = at(AutoOffsetReset::Error, 7);
-    let commits = |renew| positions.uncommitted(renew, |_| true).len();
+    let commits = |renew| positions.uncommitted(renew, &|_| true).len();
     assert_eq!((commits(false), commits(true)), (0, 1));
     positions.slots[&tp(0)].progress.committed_to(9);
     assert_eq!(commits(true), 0, "a commit does not go back");
