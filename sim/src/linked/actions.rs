@@ -106,7 +106,7 @@ impl ClusterPair<'_, '_> {
 
     /// Waits until the topics have their final states, at first with faults.
     fn await_states(&mut self) -> Result<(), Failure> {
-        match self.poll(FAULTY_WAIT, Self::states_are_final)? {
+        match self.poll(FAULTY_WAIT, &Self::states_are_final)? {
             Ok(()) => Ok(()),
             Err(_) => self.recover_and_compare().map(drop),
         }
@@ -124,7 +124,7 @@ impl ClusterPair<'_, '_> {
             pair.silence_workers()?;
             pair.stop_clients(Side::Old, ClientKind::Writer)?;
             let what = "the old cluster did not come to rest";
-            pair.within(pair.recovers_within, i19_liveness::NAME, what, |pair| pair.is_still(Side::Old))?;
+            pair.within(pair.recovers_within, i19_liveness::NAME, what, &|pair| pair.is_still(Side::Old))?;
             let lasts = draw_ms(&mut pair.rng, 0..6_000);
             cut.into_iter().for_each(|cut| pair.harness.repair_in(cut, lasts));
             Ok(())

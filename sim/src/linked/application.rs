@@ -87,7 +87,7 @@ impl ClusterPair<'_, '_> {
         if self.kind == LinkKind::Migration {
             // An old cluster cannot ask for offsets, and a new one waits for them for only some seconds.
             self.without_faults(|pair| {
-                pair.within(WITHIN, i41::NAME, "the group's offsets did not follow it", |pair| {
+                pair.within(WITHIN, i41::NAME, "the group's offsets did not follow it", &|pair| {
                     let [left, found] = [from, to].map(|side| billing::offsets(&pair.image(side)));
                     if left == found { Ok(()) } else { Err(format!("{left:?} in {from}, {found:?} in {to}")) }
                 })
@@ -138,7 +138,7 @@ impl ClusterPair<'_, '_> {
         let billing = self.billing();
         let promoted_us = self.now_us();
         let facts = self.without_faults(|pair| {
-            pair.within(pair.recovers_within, i19::NAME, "the promoted cluster took no schema", |_| {
+            pair.within(pair.recovers_within, i19::NAME, "the promoted cluster took no schema", &|_| {
                 match billing.results.borrow().schemas.last_key_value() {
                     Some((_, schema)) if schema.registered_us > promoted_us => Ok(()),
                     last => Err(format!("the last one in use is {last:?}")),
@@ -170,7 +170,7 @@ impl ClusterPair<'_, '_> {
             let facts = pair.facts(open);
             let registry = pair.image(open).registry.clone();
             pair.await_billing()?;
-            pair.within(WITHIN, i40::NAME, "the mirror did not follow", |pair| {
+            pair.within(WITHIN, i40::NAME, "the mirror did not follow", &|pair| {
                 pair.check_facts(open.other(), &facts).map_err(|violation| violation.what)?;
                 let copied = pair.image(open.other()).registry.clone();
                 let lacking = registry.schemas.iter().find(|(id, one)| copied.schemas.get(*id) != Some(*one));
@@ -200,7 +200,7 @@ impl ClusterPair<'_, '_> {
     /// Waits until the biller has processed a new record in each partition.
     fn await_billing(&mut self) -> Result<(), Failure> {
         let ends = self.bounds(self.open).into_iter().map(|(tp, bounds)| (tp, bounds.end + 1)).collect();
-        self.within(self.recovers_within, i19::NAME, "the application does not go on", |pair| {
+        self.within(self.recovers_within, i19::NAME, "the application does not go on", &|pair| {
             billing::reached(&pair.image(pair.open), &ends)
         })
     }

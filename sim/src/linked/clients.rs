@@ -192,9 +192,9 @@ impl ClusterPair<'_, '_> {
                 Some(name) => Err(format!("{name} still runs")),
                 None => Ok(()),
             };
-        if self.poll(ENDING / 6, have_ended)?.is_err() {
+        if self.poll(ENDING / 6, &have_ended)?.is_err() {
             self.without_faults(|pair| {
-                pair.within(ENDING, i19_liveness::NAME, "the clients did not end", have_ended)
+                pair.within(ENDING, i19_liveness::NAME, "the clients did not end", &have_ended)
             })?;
         }
         // Faults would be wasted on their processes.

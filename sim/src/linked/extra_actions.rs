@@ -73,18 +73,16 @@ impl ClusterPair<'_, '_> {
             let name = format!("scrap-{}", pair.now_us());
             let copy = pair.open.other();
             pair.create_topic(topic(&name, 1, 3))?;
-            pair.within(WITHIN, i40::NAME, "a new topic was not copied", |pair| {
+            pair.within(WITHIN, i40::NAME, "a new topic was not copied", &|pair| {
                 all_in_state(&pair.image(copy), [&*name], Some(Direction::Copying))
             })?;
             pair.delete(pair.open, &name)?;
             if pair.kind == LinkKind::Mirror && pair.rng.random_bool(0.7) {
                 pair.promote_deleted(&name)?;
             }
-            pair.within(WITHIN, i40::NAME, "a deletion was not followed", |pair| {
-                match Side::BOTH.into_iter().find(|side| pair.image(*side).topics.contains_key(&*name)) {
-                    Some(side) => Err(format!("{side} has {name}")),
-                    None => Ok(()),
-                }
+            pair.within(WITHIN, i40::NAME, "a deletion was not followed", &|pair| {
+                let side = Side::BOTH.into_iter().find(|side| pair.image(*side).topics.contains_key(&*name));
+                side.map_or(Ok(()), |side| Err(format!("{side} has {name}")))
             })?;
             pair.recover_and_compare().map(drop)
         })

@@ -60,12 +60,12 @@ impl ClusterPair<'_, '_> {
             let healed_us = pair.now_us();
             pair.note(format_args!("rests"));
             Side::BOTH.into_iter().try_for_each(|side| pair.converge(side))?;
-            pair.within(WITHIN, i40::NAME, "the topics did not get their states", Self::states_are_final)?;
+            pair.within(WITHIN, i40::NAME, "the topics did not get their states", &Self::states_are_final)?;
             pair.await_writes(healed_us)?;
             let open = pair.open;
             let complete_until_us = pair.now_us();
             // A commit is acknowledged before its markers are written.
-            pair.within(pair.recovers_within, i19::NAME, "transactions did not end", |pair| {
+            pair.within(pair.recovers_within, i19::NAME, "transactions did not end", &|pair| {
                 pair.image(open)
                     .transactions
                     .closing
@@ -105,17 +105,17 @@ impl ClusterPair<'_, '_> {
             self.stop_clients(side, ClientKind::Member)?;
         }
         self.finish_queue()?;
-        self.within(self.recovers_within, i19::NAME, "writes did not end", |pair| pair.is_still(open))?;
+        self.within(self.recovers_within, i19::NAME, "writes did not end", &|pair| pair.is_still(open))?;
         let logs = self.recover_and_compare()?;
         // `recover_and_compare` compares only the offsets that both logs have.
-        self.within(WITHIN, i40::NAME, "the logs did not get the same ends", |pair| {
+        self.within(WITHIN, i40::NAME, "the logs did not get the same ends", &|pair| {
             i40::same_ends(&pair.bounds(open.other()), &pair.bounds(open))
         })?;
-        self.within(self.recovers_within, i19::NAME, "the group did not read all records", |pair| {
+        self.within(self.recovers_within, i19::NAME, "the group did not read all records", &|pair| {
             pair.check_group(side, &logs, |tp| logs[tp].bounds.end).map_err(|unread| unread.what)
         })?;
         self.stop_clients(side, ClientKind::Member)?;
-        self.within(WITHIN, i40::NAME, "the group's offsets were not copied", |pair| {
+        self.within(WITHIN, i40::NAME, "the group's offsets were not copied", &|pair| {
             let [own, other] = [side, side.other()].map(|side| pair.image(side));
             match own.offsets.iter().find(|(key, offset)| other.offsets.get(*key) != Some(*offset)) {
                 Some((key, offset)) => {
@@ -135,14 +135,14 @@ impl ClusterPair<'_, '_> {
         }
         if let Some(bucket) = self.harness.world.bucket().cloned() {
             set_clocks(self.harness);
-            self.within(SETTLING, i53_tier_bounds::NAME, "uploads and deletions did not end", |pair| {
+            self.within(SETTLING, i53_tier_bounds::NAME, "uploads and deletions did not end", &|pair| {
                 let views = pair.harness.world.views();
                 Side::BOTH
                     .into_iter()
                     .try_for_each(|side| i53_tier_bounds::drained(&side.views(views), &bucket))
             })?;
         }
-        self.within(WITHIN, i19::NAME, "the replicas are not identical", |pair| {
+        self.within(WITHIN, i19::NAME, "the replicas are not identical", &|pair| {
             Side::BOTH
                 .into_iter()
                 .try_for_each(|side| i19::identical(&side.views(pair.harness.world.views())))
@@ -250,7 +250,7 @@ impl ClusterPair<'_, '_> {
     pub(super) fn poll(
         &mut self,
         at_most: Duration,
-        done: impl Fn(&Self) -> Result<(), String>,
+        done: &dyn Fn(&Self) -> Result<(), String>,
     ) -> Result<Result<(), String>, Failure> {
         let until_us = self.now_us() + at_most.as_micros() as u64;
         loop {
@@ -267,7 +267,7 @@ impl ClusterPair<'_, '_> {
         at_most: Duration,
         invariant: &'static str,
         what: &str,
-        done: impl Fn(&Self) -> Result<(), String>,
+        done: &dyn Fn(&Self) -> Result<(), String>,
     ) -> Result<(), Failure> {
         let Err(missing) = self.poll(at_most, done)? else { return Ok(()) };
         // The link's own account of the delay goes into the trace.
@@ -286,7 +286,7 @@ impl ClusterPair<'_, '_> {
     }
 
     pub(super) fn converge(&mut self, side: Side) -> Result<(), Failure> {
-        self.within(self.recovers_within, i19::NAME, &format!("{side} did not recover"), |pair| {
+        self.within(self.recovers_within, i19::NAME, &format!("{side} did not recover"), &|pair| {
             i19::converged(&side.views(pair.harness.world.views()), side.nodes().count())
         })
     }
@@ -328,7 +328,7 @@ impl ClusterPair<'_, '_> {
         if !self.has_clients(self.open, ClientKind::Writer) {
             return Ok(());
         }
-        self.within(self.recovers_within, i19::NAME, "producers are not served again", |pair| {
+        self.within(self.recovers_within, i19::NAME, "producers are not served again", &|pair| {
             let ledger = pair.ledger.borrow();
             let recent = || ledger.writes.values().rev().take_while(|write| write.sent_us >= since_us);
             let is_served =
@@ -352,7 +352,7 @@ impl ClusterPair<'_, '_> {
         let partitions = self.partitions();
         // A new leader's high watermark may lie below acknowledged records, until it has passed the log end of now.
         let log_ends = RefCell::new(BTreeMap::new());
-        self.within(self.recovers_within, i19::NAME, "leaders do not show their records", |pair| {
+        self.within(self.recovers_within, i19::NAME, "leaders do not show their records", &|pair| {
             partitions.iter().try_for_each(|tp| {
                 let (_, leader) =
                     pair.leader(open, tp).ok_or_else(|| format!("{tp} in {open} has no leader"))?;
@@ -361,7 +361,7 @@ impl ClusterPair<'_, '_> {
             })
         })?;
         let ends = self.bounds(open);
-        self.within(WITHIN, i40::NAME, "the copy did not catch up", |pair| {
+        self.within(WITHIN, i40::NAME, "the copy did not catch up", &|pair| {
             // A new leader may have a lower log start. The migration back does not change it.
             let start = |tp| {
                 pair.leader(open, tp).filter(|_| pair.is_pulled()).map_or(0, |(_, one)| one.first_offset)

@@ -102,7 +102,7 @@ impl ClusterPair<'_, '_> {
     /// Changes that setting, and waits until the link has copied it.
     fn allow_unclean_elections(&mut self, allowed: bool) -> Result<(), Failure> {
         self.set_unclean_elections(allowed)?;
-        self.within(i40_caught_up::WITHIN, i40_caught_up::NAME, "a setting was not copied", |pair| {
+        self.within(i40_caught_up::WITHIN, i40_caught_up::NAME, "a setting was not copied", &|pair| {
             match Side::BOTH
                 .into_iter()
                 .find(|side| pair.image(*side).unclean_topics.contains(LOGS) != allowed)
@@ -239,7 +239,7 @@ impl ClusterPair<'_, '_> {
         cut.into_iter().for_each(|cut| self.harness.repair(cut));
         self.pass(1_000..4_000)?;
         self.converge(heir)?;
-        self.within(self.recovers_within, i19_liveness::NAME, "the copy did not come to rest", |pair| {
+        self.within(self.recovers_within, i19_liveness::NAME, "the copy did not come to rest", &|pair| {
             pair.is_still(heir)
         })?;
         let ends = self.bounds(heir);

@@ -8,6 +8,7 @@ use crate::invariants::link_ledger::Side;
 use crate::run_plan::TopicPlan;
 use crate::workload::produce::attempt_of_parts;
 use crate::world::{Failure, GRPC_PORT, KAFKA_PORT};
+use futures::future::LocalBoxFuture;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,6 +19,9 @@ use strandline_client::{Client, Error, ErrorCode, NewTopic};
 pub(super) const LINK: &str = "other";
 /// Attempts of a command while faults go on.
 const FAULTY_TRIES: usize = 2;
+
+/// Commands with the same result share one copy of the code that runs them.
+type BoxedCommand<T> = Rc<dyn Fn(Client, Client) -> LocalBoxFuture<'static, Result<T, Error>>>;
 
 impl ClusterPair<'_, '_> {
     /// Runs a command once. It gets a client of this cluster, and one of the other.
@@ -47,6 +51,14 @@ impl ClusterPair<'_, '_> {
         command: impl AsyncFn(Client, Client) -> Result<T, Error> + 'static,
     ) -> Result<T, Failure> {
         let command = Rc::new(command);
+        let boxed: BoxedCommand<T> = Rc::new(move |local: Client, remote: Client| {
+            let command = command.clone();
+            Box::pin(async move { command(local, remote).await })
+        });
+        self.retry(side, what, boxed)
+    }
+
+    fn retry<T: 'static>(&mut self, side: Side, what: &str, command: BoxedCommand<T>) -> Result<T, Failure> {
         let attempt = |pair: &mut Self| {
             let command = command.clone();
             pair.attempt(side, what, async move |local, remote| command(local, remote).await)

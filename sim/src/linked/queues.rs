@@ -135,12 +135,12 @@ impl ClusterPair<'_, '_> {
         calm.set();
         self.move_workers(self.open);
         let within = SETTLING.min(DRAIN + oracle.clock_error());
-        self.within(within, i48_timely_jobs::NAME, "the groups did not finish their jobs", |pair| {
+        self.within(within, i48_timely_jobs::NAME, "the groups did not finish their jobs", &|pair| {
             pair.is_still(pair.open).and_then(|()| pair.is_drained(&plan, pair.open))
         })?;
         self.kill_clients(self.open, ClientKind::Worker);
         oracle.check_logs(&self.read_logs(self.open)?).map_err(Failure::Safety)?;
-        self.within(WITHIN, i40::NAME, "the progress of the queue was not copied", |pair| {
+        self.within(WITHIN, i40::NAME, "the progress of the queue was not copied", &|pair| {
             pair.is_drained(&plan, pair.open.other())
         })
     }
