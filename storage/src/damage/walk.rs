@@ -73,8 +73,10 @@ impl LogState {
 }
 
 impl LogSnapshot {
+    /// Returns the segment that holds `offset`.
     pub fn segment_of(&self, offset: Offset) -> Option<Segment> {
-        self.segments.get(self.segments.partition_point(|segment| segment.end <= offset)).copied()
+        let at = self.segments.partition_point(|segment| segment.end <= offset);
+        self.segments.get(at).copied().filter(|segment| segment.base <= offset)
     }
 
     pub fn take_found(&self) -> Vec<DamagedRange> {

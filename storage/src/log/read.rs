@@ -569,9 +569,10 @@ impl LogState {
         self.segments.iter().any(|listed| listed.number == segment.number)
     }
 
+    /// Returns the segment that holds `offset`.
     pub(crate) fn segment_of(&self, offset: Offset) -> Option<Segment> {
         let at = self.segments.partition_point(|segment| segment.end <= offset);
-        self.segments.get(at).copied()
+        self.segments.get(at).copied().filter(|segment| segment.base <= offset)
     }
 
     /// Returns the cached batches for a read, if the first of them is in memory.

@@ -95,7 +95,7 @@ impl Replay<'_> {
         let may_lack_end = !state.ends_whole || log.adopts || self.report.torn_tail;
         let mut sources = Vec::new();
         for file in files {
-            let listed = state.segment_of(file.base);
+            let listed = state.segment_of(file.base.max(state.start));
             // A later output with damaged ranges may be a repair from this file that a failed read cut short. After an
             // accepted loss, though, this file may have the batches of transactions that the loss has aborted.
             let is_outdated = listed.is_some_and(|it| {
