@@ -28,6 +28,9 @@
 use super::FlushToken;
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 
+/// Upper bound for offsets in a response. No log ever grows this far, and higher values could overflow.
+const OFFSET_MAX: Offset = Offset(1 << 62);
+
 /// State of the replica when it starts to follow a leader.
 #[derive(Clone, Copy, Debug)]
 pub struct FollowerStart {
@@ -177,6 +180,22 @@ pub enum FetchOutcome {
     Refused,
 }
 
+impl FetchOutcome {
+    /// Whether this is no refusal, and a log can have its offsets.
+    fn is_usable(self) -> bool {
+        let possible = Offset::ZERO..=OFFSET_MAX;
+        match self {
+            FetchOutcome::Data { high_watermark, log_start, .. }
+            | FetchOutcome::OffsetsOnly { high_watermark, log_start } => {
+                possible.contains(&high_watermark) && possible.contains(&log_start)
+            }
+            FetchOutcome::Diverging { end, .. } => possible.contains(&end),
+            FetchOutcome::BelowLogStart { log_start } => possible.contains(&log_start),
+            FetchOutcome::Refused => false,
+        }
+    }
+}
+
 /// Work for the caller after a response.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -279,7 +298,10 @@ impl Follower {
         let FetchOutcome::Diverging { epoch, end } = response.outcome else { return None };
         let is_awaited =
             self.outstanding() == Some(response.number) && response.leader_epoch == self.start.epoch;
-        is_awaited.then(|| epoch.map_or(end, |epoch| end.min(own_end(epoch))))
+        if !is_awaited || !response.outcome.is_usable() {
+            return None;
+        }
+        Some(epoch.map_or(end, |epoch| end.min(own_end(epoch))))
     }
 
     /// Decides what to do with a response. `log_start` is the log's own log start, which retention raises
@@ -297,7 +319,7 @@ impl Follower {
         if response.number != pending.number {
             return Action::Ignore;
         }
-        if response.outcome == FetchOutcome::Refused {
+        if !response.outcome.is_usable() {
             self.step = Step::Ready;
             return Action::Retry;
         }
