@@ -15,6 +15,7 @@
 use crate::damage::Damage;
 use crate::disk::{Disk, RetryingReads, is_transient};
 use crate::file_numbers;
+use crate::journal::format::COUNTED_MAX;
 use crate::log::LogRecord;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,8 +31,6 @@ const MAGIC_WITH_TRANSACTIONS: &[u8; 8] = b"SLCHECK2";
 pub const VERSION: u32 = 2;
 /// Size limit for reading. It is far above the needs of any disk, so that every written checkpoint can be read.
 const BYTES_MAX: u64 = 1 << 36;
-/// Upper bound for counters read from disk. No node ever counts this far, and higher values could overflow.
-const COUNTED_MAX: u64 = 1 << 62;
 
 /// Content of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,7 +123,8 @@ impl Manifest {
             };
         }
         let counted = [manifest.sequence, manifest.generation, manifest.first_group, manifest.next_seq];
-        if counted.iter().any(|count| *count > COUNTED_MAX) {
+        let applied = manifest.logs.iter().map(|log| log.applied_seq);
+        if counted.into_iter().chain(applied).any(|count| count > COUNTED_MAX) {
             return Err("one of its counters is impossibly high".to_owned());
         }
         for log in &mut manifest.logs {

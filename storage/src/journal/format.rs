@@ -55,6 +55,8 @@ pub const GROUP_HEADER_BYTES: usize = 64;
 pub const ENTRY_BYTES: usize = 64;
 /// Largest number of entries in one group.
 pub const ENTRIES_MAX: usize = 4096;
+/// Upper bound for counters read from disk. No node ever counts this far, and higher values could overflow.
+pub const COUNTED_MAX: u64 = 1 << 62;
 const MAGIC: &[u8; 4] = b"SLJG";
 /// Newest version that this program reads and writes.
 pub const VERSION: u32 = 3;
@@ -303,7 +305,7 @@ pub fn parse_header(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option
         && (WITHOUT_REFERENCES..=VERSION).contains(&u32::from_le_bytes(field(bytes, 8)))
         && (1..=ENTRIES_MAX).contains(&entries)
         && payload_bytes < 1 << 40
-        && u64::from_le_bytes(field(bytes, 24)) < u64::MAX
+        && u64::from_le_bytes(field(bytes, 24)) <= COUNTED_MAX
         && bytes[40..56] == *directory.as_bytes();
     if !plausible {
         return None;
@@ -357,7 +359,8 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
     let next_number = file_numbers::read_next(u64::from_le_bytes(number))?;
     let mut payload_bytes = u32::from_le_bytes(field(bytes, 56)) as usize;
     let payload_crc = u32::from_le_bytes(field(bytes, 60));
-    if a.get() < 0 {
+    let seq = u64::from_le_bytes(field(bytes, 24));
+    if a.get() < 0 || seq > COUNTED_MAX {
         return None;
     }
     let op = match bytes[0] {
@@ -392,7 +395,6 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
         topic: TopicId(Uuid::from_bytes(field(bytes, 8))),
         partition: PartitionId(i32::from_le_bytes(field(bytes, 4))),
     };
-    let seq = u64::from_le_bytes(field(bytes, 24));
     let prev = u64::from_le_bytes(field(bytes, 32));
     Some(TableEntry { entry: Entry { seq, prev, tp, op }, payload_bytes, payload_crc })
 }

@@ -187,21 +187,17 @@ impl JournalWriter {
         journal.end.lock().advance(&self.shared, JournalEnd { generation, seq: last_seq })
     }
 
-    /// Asserts that a group continues the journal. The counters start at values from the disk, so they may wrap.
+    /// Asserts that a group continues the journal.
     fn assert_in_order(&self, group: &[QueuedEntry]) {
         if let Some(durable) = self.last_durable {
-            assert_eq!(durable.number.wrapping_add(1), self.next_group, "a group follows a durable group");
-            let is_next = durable.last_seq.wrapping_add(1) == group[0].entry.seq;
+            assert_eq!(durable.number + 1, self.next_group, "a group follows a durable group");
+            let is_next = durable.last_seq + 1 == group[0].entry.seq;
             // Closing the store drops the queue, and a fatal error drops its group.
             let has_ended = self.shared.is_stopped() || self.shared.is_failed();
             assert!(is_next || has_ended, "no entry is skipped or written twice");
         }
         for pair in group.windows(2) {
-            assert_eq!(
-                pair[0].entry.seq.wrapping_add(1),
-                pair[1].entry.seq,
-                "a group has consecutive entries"
-            );
+            assert_eq!(pair[0].entry.seq + 1, pair[1].entry.seq, "a group has consecutive entries");
         }
         for QueuedEntry { entry, notify, .. } in group {
             if let (Op::Append { end, .. }, Some((_, flushed))) = (&entry.op, notify) {

@@ -192,7 +192,7 @@ pub fn run(
     assert_eq!(replay.buffered, 0, "all replayed batches are written to their segments");
     // The next group reuses the number of a torn group, which would look damaged if another group followed it.
     let first_group = end - u64::from(replay.report.torn_tail);
-    shared.journal.continue_from(first_group, replay.next_seq.max(applied_seq.saturating_add(1)));
+    shared.journal.continue_from(first_group, replay.next_seq.max(applied_seq + 1));
     Ok(ReplayResult {
         report: replay.report,
         unjournaled: replay.unjournaled,
@@ -346,7 +346,7 @@ impl Replay<'_> {
         }
         let replayed_before = self.report.replayed;
         for entry in entries {
-            self.next_seq = self.next_seq.max(entry.entry.seq.saturating_add(1));
+            self.next_seq = self.next_seq.max(entry.entry.seq + 1);
             self.replay(entry)?;
         }
         if self.report.torn_tail && self.report.replayed > replayed_before {
