@@ -50,7 +50,7 @@ impl SnapshotStore {
     pub fn save(&self, meta: &SnapshotMeta, image: &[u8]) -> io::Result<()> {
         check_size(image.len() as u64).map_err(|why| io::Error::new(io::ErrorKind::FileTooLarge, why))?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let path = self.dir.join(format!("{index:020}.snapshot"));
+        let path = self.dir.join(file_name(index));
         self.disk.write_file_atomically(&path, &encode(meta, image))?;
         for (_, older) in self.list()?.into_iter().filter(|(i, _)| *i < index) {
             self.disk.remove_file(&older)?;
@@ -90,7 +90,7 @@ impl SnapshotStore {
     /// Size of the newest snapshot file; 0 if there is none.
     pub fn newest_bytes(&self) -> u64 {
         let entries = self.disk.read_dir(&self.dir).unwrap_or_default();
-        let snapshots = entries.iter().filter(|entry| entry.name.ends_with(".snapshot"));
+        let snapshots = entries.iter().filter(|entry| parse_file_name(&entry.name).is_some());
         snapshots.max_by(|a, b| a.name.cmp(&b.name)).map_or(0, |newest| newest.len)
     }
 
@@ -121,11 +121,20 @@ impl SnapshotStore {
             .disk
             .read_dir(&self.dir)?
             .into_iter()
-            .filter_map(|e| Some((e.name.strip_suffix(".snapshot")?.parse().ok()?, e.path)))
+            .filter_map(|e| Some((parse_file_name(&e.name)?, e.path)))
             .collect();
         found.sort();
         Ok(found)
     }
+}
+
+fn file_name(index: u64) -> String {
+    format!("{index:020}.snapshot")
+}
+
+fn parse_file_name(name: &str) -> Option<u64> {
+    let index = name.strip_suffix(".snapshot")?.parse().ok()?;
+    (file_name(index) == name).then_some(index)
 }
 
 /// Checks the size of an image.

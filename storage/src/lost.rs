@@ -375,13 +375,11 @@ fn lost_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LostFile>> {
         let mut parts = entry.name.strip_suffix(".log")?.split('-');
         let start = parts.next()?.parse().ok()?;
         let end = parts.next()?.parse().ok()?;
-        Some(LostFile {
-            start,
-            end,
-            records: parts.next()?.parse().ok()?,
-            bytes: entry.len,
-            path: entry.path,
-        })
+        let records = parts.next()?.parse().ok()?;
+        if file_name(start, end, records) != entry.name {
+            return None;
+        }
+        Some(LostFile { start, end, records, bytes: entry.len, path: entry.path })
     });
     Ok(files.collect())
 }

@@ -122,11 +122,9 @@ pub fn parse_segment_name(name: &str) -> Option<(Offset, u64)> {
     let (stem, _) =
         name.rsplit_once('.').filter(|(_, kind)| ["log", "index", "keys", "due"].contains(kind))?;
     let (base, number) = stem.split_once('-')?;
-    if base.len() != 20 || number.len() < 8 || number.len() > 8 && number.starts_with('0') {
-        return None;
-    }
+    let base = Offset(base.parse().ok()?);
     let number = number.parse().ok().filter(|number| file_numbers::is_sound(*number))?;
-    Some((Offset(base.parse().ok()?), number))
+    (segment_name(base, number).strip_suffix(".log") == Some(stem)).then_some((base, number))
 }
 
 /// The position where a scan ended early, and the reason.

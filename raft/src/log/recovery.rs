@@ -59,7 +59,16 @@ pub struct RecoveredLog {
 }
 
 pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{number:020}.raftlog"))
+    dir.join(segment_name(number))
+}
+
+fn segment_name(number: u64) -> String {
+    format!("{number:020}.raftlog")
+}
+
+fn parse_segment_name(name: &str) -> Option<u64> {
+    let number = name.strip_suffix(".raftlog")?.parse().ok()?;
+    (segment_name(number) == name).then_some(number)
 }
 
 /// Returns the numbers and paths of the segments, oldest first.
@@ -68,7 +77,7 @@ pub fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(u64, PathBu
         .read_dir(dir)?
         .into_iter()
         .filter(|e| !e.is_dir)
-        .filter_map(|e| Some((e.name.strip_suffix(".raftlog")?.parse().ok()?, e.path)))
+        .filter_map(|e| Some((parse_segment_name(&e.name)?, e.path)))
         .collect();
     paths.sort();
     Ok(paths)

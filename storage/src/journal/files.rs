@@ -94,7 +94,8 @@ pub fn file_name(id: u32) -> String {
 }
 
 pub fn parse_file_name(name: &str) -> Option<u32> {
-    name.strip_suffix(".journal").filter(|id| id.len() == 8)?.parse().ok()
+    let id = name.strip_suffix(".journal").filter(|id| id.len() == 8)?.parse().ok()?;
+    (file_name(id) == name).then_some(id)
 }
 
 /// A journal file found at startup.
