@@ -167,6 +167,8 @@ const SEAMS: &[(&str, &[&str])] = &[
         "std::thread",
         &[
             "storage/src/worker.rs",
+            // Only asks whether the thread is panicking.
+            "node/src/partition/invariants.rs",
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
