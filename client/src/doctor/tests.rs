@@ -554,13 +554,20 @@ fn alerts_use_the_titles_of_the_findings() {
 }
 
 #[test]
-fn each_critical_kind_has_an_alert() {
+fn each_kind_has_either_an_alert_or_a_reason_for_none() {
     let rules = include_str!("../../../ops/deploy/prometheus/alerts.yml");
-    // A rack that is down only sums up its nodes.
-    let kinds =
-        FINDING_KINDS.iter().filter(|kind| kind.urgency == Urgency::Critical && kind.name != "rack-down");
-    for kind in kinds {
-        assert!(rules.contains(&format!("finding: {}\n", kind.name)), "{}", kind.name);
+    let excused: Vec<&str> =
+        rules.lines().filter_map(|line| Some(line.strip_prefix("# - ")?.split_once(": ")?.0)).collect();
+    for name in &excused {
+        assert!(FINDING_KINDS.iter().any(|kind| kind.name == *name), "{name} is no finding");
+    }
+    for kind in FINDING_KINDS {
+        let has_alert = rules.contains(&format!("finding: {}\n", kind.name));
+        assert_ne!(has_alert, excused.contains(&kind.name), "{}", kind.name);
+        // A rack that is down only sums up its nodes.
+        if kind.urgency == Urgency::Critical && kind.name != "rack-down" {
+            assert!(has_alert, "{} is critical", kind.name);
+        }
     }
 }
 

@@ -5,6 +5,9 @@
 # Every target needs the label `strandline_cluster`, which every aggregation keeps, so that one cluster cannot hide the fault of
 # another. They also keep `namespace`, by which the Prometheus Operator routes alerts.
 #
+# A target can vanish, as that of a pod without an address does. Its series `up` then ends instead of becoming 0. So the expected nodes
+# come from the other nodes' metadata, and the expected clusters from the last day.
+#
 # An alert is critical only if clients fail or records are at risk, and the cluster will not mend that without a person. The failure of
 # one node is a warning; its effects are critical if they last.
 groups:
@@ -21,12 +24,14 @@ groups:
         expr: instance:strandline_node_info:last and on (namespace, strandline_cluster, node) strandline_node_state{state="replaced"}
 
       - alert: StrandlineClusterDown
-        expr: count by (namespace, strandline_cluster) (up{job="strandline"}) unless count by (namespace, strandline_cluster) (strandline_raft_has_leader)
+        expr: >-
+          count by (namespace, strandline_cluster) (last_over_time(up{job="strandline"}[1d]))
+          unless count by (namespace, strandline_cluster) (strandline_raft_has_leader)
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "no node of the cluster responds"
-          description: "Start the nodes. If they run, check the network, the certificates and the login with which Prometheus reaches them."
+          description: "Start the nodes. If they run, check the network, the certificates and the login with which Prometheus reaches them. If you have deleted the cluster, silence this alert; it ends a day after the last target."
 
       - alert: StrandlineNoMetadataLeader
         # A leader that has lost its majority may still name itself, but knows that it is cut off.
@@ -51,15 +56,11 @@ groups:
 
       - alert: StrandlinePartitionsNotServed
         # A node that is cut off does not learn that others have taken over. Its partitions count only if they have not fenced it.
-        # A fenced node that is dead is not the one that is cut off.
         expr: >-
-          sum by (namespace, strandline_cluster) (strandline_unserved_partitions unless strandline_node_cut_off == 1) > 0
-          or (sum by (namespace, strandline_cluster) (strandline_unserved_partitions) > 0
-          and sum by (namespace, strandline_cluster) (strandline_node_cut_off)
-          > (max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})
-          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}
-          unless on (namespace, strandline_cluster, instance) instance:strandline_node_info:replaced) >= 0
-          or max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})))
+          sum by (namespace, strandline_cluster) (strandline_unserved_partitions
+          unless on (namespace, strandline_cluster, instance) (strandline_node_info
+          and on (namespace, strandline_cluster, instance) strandline_node_cut_off == 1
+          and on (namespace, strandline_cluster, node) strandline_node_state{state=~"away|awaited|lost|replaced"})) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -117,6 +118,17 @@ groups:
           finding: node-down
           summary: "Node down: {{ $labels.instance }} does not respond"
           description: "Other nodes take over its partitions. Start it. If it stops again, the last line of its log says why. If its disk or machine is lost, run `strandline cluster replace-node`."
+
+      - alert: StrandlineTargetMissing
+        expr: >-
+          count by (namespace, strandline_cluster, node) (strandline_node_state)
+          unless on (namespace, strandline_cluster, node) (instance:strandline_node_info:last or strandline_node_state{state="replaced"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          finding: node-down
+          summary: "Node down or not monitored: Prometheus has no target for node {{ $labels.node }}"
+          description: "`strandline cluster status` says whether it runs. If not, start it, or find out why its pod is pending. If it runs, add it to the targets."
 
       - alert: StrandlineHalfOfNodesAway
         expr: count by (namespace, strandline_cluster) (strandline_node_state{state="awaited"}) > 0
@@ -278,6 +290,15 @@ groups:
           summary: "Open to strangers: {{ $labels.instance }} requires no authentication of other machines"
           description: "Anyone who reaches its ports can read, change and delete everything. Require authentication and TLS, or let only known machines through the firewall."
 
+      - alert: StrandlineConnectionsRefused
+        expr: increase(strandline_connections_unserved_total{reason="refused"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          finding: clients-held-back
+          summary: "Clients held back: {{ $labels.instance }} refuses connections to its listener {{ $labels.listener }}"
+          description: "`strandline cluster doctor` names the limit and the host with the most connections."
+
       - alert: StrandlineKafkaListenerMissing
         expr: strandline_kafka_listener_missing == 1
         for: 15m
@@ -339,6 +360,31 @@ groups:
           summary: "group {{ $labels.group }} is {{ $value }} records behind, and the lag grows"
           description: "Its consumers are too slow, too few or gone: `strandline group describe {{ $labels.group }}`."
 
+      - alert: StrandlineGroupStuck
+        # The oldest unread record ages nearly as fast as the clock runs, so it is still the same record.
+        expr: >-
+          max by (namespace, strandline_cluster, group) (strandline_group_lag_seconds)
+          - max by (namespace, strandline_cluster, group) (strandline_group_lag_seconds offset 5m) > 270
+          and sum by (namespace, strandline_cluster, group) (strandline_group_members) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          finding: group-makes-no-progress
+          summary: "Group makes no progress: {{ $labels.group }} has members, but a record waits"
+          description: "Read the log of the member that `strandline group describe {{ $labels.group }}` names."
+
+      - alert: StrandlineGroupMissedRecords
+        # The count returns to 0 with the group's next commit, so the alert looks back for an hour. It grows only when a segment is
+        # deleted, which may be rare, so the alert lasts while the group has further records to lose.
+        expr: >-
+          max by (namespace, strandline_cluster, group, topic) (max_over_time(strandline_group_missed_records[1h])) > 0
+          and max by (namespace, strandline_cluster, group, topic) (max_over_time(strandline_group_lag_records[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          finding: group-missed-records
+          summary: "Group missed records: {{ $labels.topic }} has deleted records that {{ $labels.group }} has not read"
+          description: "Note the numbers of `strandline group describe {{ $labels.group }}` before its next commit. Then lengthen the retention, add consumers, or delete the group if it is unused."
+
       - alert: StrandlineQueueLettersWait
         expr: sum by (namespace, strandline_cluster, group) (strandline_queue_letters_failing_partitions) > 0
         for: 2m
@@ -371,7 +417,8 @@ groups:
         expr: sum by (namespace, strandline_cluster, group) (increase(strandline_queue_events_total{event="dead"}[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "group {{ $labels.group }} has given up on records"
+          finding: dead-jobs
+          summary: "Dead jobs: group {{ $labels.group }} has given up on records"
           description: "Its dead-letter topic, if it has one, has the reasons. `strandline queue redrive {{ $labels.group }}` sends the records again."
 
       - alert: StrandlineQueueRecordsRemoved
@@ -386,7 +433,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "a transaction is still open {{ $value | humanizeDuration }} after its timeout"
+          finding: transaction-overdue
+          summary: "Transaction overdue: one is still open {{ $value | humanizeDuration }} after its timeout"
           description: "Readers of committed records wait behind it. A transaction can only end while the metadata has a majority: `strandline cluster doctor`, then `strandline txn list`."
 
       - alert: StrandlineTransactionSwept
@@ -554,3 +602,24 @@ groups:
         annotations:
           summary: "{{ $value }} {{ $labels.kind }}s have no separate series"
           description: "Totals still include them. To see each one, raise http.metrics.max.partitions."
+
+# The doctor's findings without an alert, each with its reason. Run `strandline cluster doctor` on a schedule to learn of them.
+# - rack-down: each of its nodes fires an alert
+# - node-without-report: it concerns the doctor's own view; Prometheus scrapes the node directly
+# - addresses-unreachable: it depends on the machine that asks
+# - configuration-differs: the metrics do not contain settings
+# - rack-missing: the metrics do not contain settings
+# - keys-in-several-partitions: only reading the records shows it
+# - keys-in-unexpected-partitions: only reading the records shows it
+# - topics-without-spare-replica: it is a choice of settings; StrandlineUnderMinIsr fires when it stops writes
+# - topics-with-one-replica: it is a choice of settings; StrandlineOfflinePartitions fires when it stops a partition
+# - too-few-racks: it is a choice of the operator, and does not change by itself
+# - replacement-suspended: it is a choice of the operator; StrandlineUnderReplicated fires when it leaves a copy missing
+# - node-taken-out-of-service: it is a choice of the operator
+# - upgrade-not-finished: the operator decides how long a rollback stays possible
+# - node-replaced: the cluster has mended the loss, and StrandlineNodeDown has fired before
+# - orphaned-files: they only take space, which StrandlineDiskNearlyFull watches
+# - clients-slowed: quotas and short waits work as intended
+# - group-without-members: that is normal for batch jobs; StrandlineGroupLagGrows and StrandlineGroupMissedRecords watch the effects
+# - jobs-held-back: that is normal with ordering by key; StrandlineQueueBlocked fires when it stops a partition
+# - queue-without-a-topic: such a queue has no jobs that could wait

@@ -23,6 +23,12 @@ tests:
       - {series: 'strandline_journal_flush_duration_seconds_bucket{instance="a",le="0.5"}', values: "0+100x240"}
       - {series: 'strandline_journal_flush_duration_seconds_bucket{instance="a",le="+Inf"}', values: "0+100x240"}
       - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "900000-100x240"}
+      - {series: 'strandline_group_lag_seconds{group="g",topic="t",instance="a"}', values: "9000-1x240"}
+      - {series: 'strandline_group_missed_records{group="g",topic="t",instance="a"}', values: "0x240"}
+      - {series: 'strandline_group_members{group="g",instance="a"}', values: "2x240"}
+      - {series: 'strandline_connections_unserved_total{instance="a",listener="kafka",reason="refused"}', values: "7x240"}
+      - {series: 'strandline_node_info{instance="a",node="1"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="a",node="1",state="up"}', values: "1x240"}
       - {series: 'strandline_transactions_overdue_seconds{instance="a"}', values: "0.5x240"}
       - {series: 'strandline_transactions_swept_total{instance="a"}', values: "1x240"}
       - {series: 'strandline_link_partitions{instance="a",link="l",state="copying"}', values: "6x240"}
@@ -721,8 +727,9 @@ tests:
       - {series: 'strandline_unserved_partitions{instance="a"}', values: "2x240"}
       - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
       - {series: 'strandline_node_cut_off{instance="b"}', values: "0x240"}
-      - {series: 'strandline_brokers{instance="a",state="fenced"}', values: "0x240"}
-      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "1x240"}
+      - {series: 'strandline_node_info{instance="a",node="1"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="a",node="1",state="up"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="1",state="away"}', values: "1x240"}
     promql_expr_test:
       - expr: ALERTS{severity="critical",alertstate="firing"}
         eval_time: 59m
@@ -734,8 +741,9 @@ tests:
       - {series: 'strandline_unserved_partitions{instance="a"}', values: "2x240"}
       - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
       - {series: 'strandline_node_cut_off{instance="b"}', values: "0x240"}
-      - {series: 'strandline_brokers{instance="a",state="fenced"}', values: "0x240"}
-      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "0x240"}
+      - {series: 'strandline_node_info{instance="a",node="1"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="a",node="1",state="up"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="1",state="up"}', values: "1x240"}
     promql_expr_test:
       - expr: ALERTS{severity="critical",alertstate="firing"}
         eval_time: 59m
@@ -748,9 +756,9 @@ tests:
       - {series: 'strandline_offline_partitions{instance="a"}', values: "4x240"}
       - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
       - {series: 'strandline_node_cut_off{instance="b"}', values: "0x240"}
-      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "1x240"}
-      - {series: 'up{instance="b",job="strandline"}', values: "1x240"}
-      - {series: 'up{instance="c",job="strandline"}', values: "0x240"}
+      - {series: 'strandline_node_info{instance="a",node="1"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="1",state="up"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="3",state="away"}', values: "1x240"}
     promql_expr_test:
       - expr: ALERTS{alertname=~"StrandlinePartitionsNotServed|StrandlineOfflinePartitions",alertstate="firing"}
         eval_time: 10m
@@ -781,7 +789,8 @@ tests:
       - {series: 'up{instance="b",job="strandline"}', values: "1x240"}
       - {series: 'strandline_unserved_partitions{instance="a"}', values: "2x240"}
       - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
-      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "1x240"}
+      - {series: 'strandline_node_info{instance="a",node="1"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="1",state="away"}', values: "1x240"}
     promql_expr_test:
       - expr: ALERTS{alertname="StrandlinePartitionsNotServed"}
         eval_time: 59m
@@ -810,3 +819,120 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="StrandlineAddressShared",alertstate="firing",instance="a",severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="StrandlineHalfOfNodesAway",alertstate="firing",severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="StrandlineTargetMissing",alertstate="firing",node="3",severity="warning"}', value: 1}
+
+  - name: all targets vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a",job="strandline"}', values: "1x5 stale"}
+      - {series: 'strandline_node_info{instance="a",job="strandline",node="1"}', values: "1x5 stale"}
+      - {series: 'strandline_raft_has_leader{instance="a"}', values: "1x5 stale"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 30m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineClusterDown",alertstate="firing",severity="critical"}', value: 1}]
+
+  - name: the target of a node vanishes, and the cluster replaces the node
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a",job="strandline"}', values: "1x30"}
+      - {series: 'strandline_node_info{instance="a",job="strandline",node="1"}', values: "1x30"}
+      - {series: 'strandline_raft_has_leader{instance="a"}', values: "1x30"}
+      - {series: 'up{instance="b",job="strandline"}', values: "1x5 stale"}
+      - {series: 'strandline_node_info{instance="b",job="strandline",node="2"}', values: "1x5 stale"}
+      - {series: 'strandline_raft_has_leader{instance="b"}', values: "1x5 stale"}
+      - {series: 'strandline_node_state{instance="a",node="2",state="up"}', values: "1x5 stale"}
+      - {series: 'strandline_node_state{instance="a",node="2",state="away"}', values: "_x6 1x13 stale"}
+      - {series: 'strandline_node_state{instance="a",node="2",state="replaced"}', values: "_x20 1x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineTargetMissing",alertstate="firing",node="2",severity="warning"}', value: 1}]
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 25m
+        exp_samples: []
+
+  - name: a node moves to another address, and another is removed
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a",job="strandline"}', values: "1x20"}
+      - {series: 'strandline_node_info{instance="a",job="strandline",node="1"}', values: "1x20"}
+      - {series: 'strandline_raft_has_leader{instance="a"}', values: "1x20"}
+      - {series: 'up{instance="b",job="strandline"}', values: "1x5 stale"}
+      - {series: 'strandline_node_info{instance="b",job="strandline",node="2"}', values: "1x5 stale"}
+      - {series: 'strandline_raft_has_leader{instance="b"}', values: "1x5 stale"}
+      - {series: 'up{instance="c",job="strandline"}', values: "_x6 1x14"}
+      - {series: 'strandline_node_info{instance="c",job="strandline",node="2"}', values: "_x6 1x14"}
+      - {series: 'strandline_raft_has_leader{instance="c"}', values: "_x6 1x14"}
+      - {series: 'up{instance="d",job="strandline"}', values: "1x5 stale"}
+      - {series: 'strandline_node_info{instance="d",job="strandline",node="3"}', values: "1x5 stale"}
+      - {series: 'strandline_raft_has_leader{instance="d"}', values: "1x5 stale"}
+      - {series: 'strandline_node_state{instance="a",node="2",state="up"}', values: "1x20"}
+      - {series: 'strandline_node_state{instance="a",node="3",state="up"}', values: "1x5 stale"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples: []
+
+  - name: a stopped group has a level lag, and rarely loses a segment
+    interval: 1m
+    input_series:
+      - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "5000x90"}
+      - {series: 'strandline_group_missed_records{group="g",topic="t",instance="a"}', values: "0x5 1000x85"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 90m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineGroupMissedRecords",alertstate="firing",group="g",severity="warning",topic="t"}', value: 1}]
+
+  - name: a group misses records, and commits soon afterwards
+    interval: 1m
+    input_series:
+      - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "5000x6 3x70"}
+      - {series: 'strandline_group_missed_records{group="g",topic="t",instance="a"}', values: "0x5 1000 0x70"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 30m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineGroupMissedRecords",alertstate="firing",group="g",severity="warning",topic="t"}', value: 1}]
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 70m
+        exp_samples: []
+
+  - name: an unused group of an unused topic has nothing more to lose
+    interval: 1m
+    input_series:
+      - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "0x10"}
+      - {series: 'strandline_group_missed_records{group="g",topic="t",instance="a"}', values: "1x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples: []
+
+  - name: one record waits for a group with members, and one for a group without
+    interval: 1m
+    input_series:
+      - {series: 'strandline_group_lag_seconds{group="g",topic="t",instance="a"}', values: "0+60x20"}
+      - {series: 'strandline_group_members{group="g",instance="b"}', values: "2x20"}
+      - {series: 'strandline_group_lag_seconds{group="nightly",topic="t",instance="a"}', values: "0+60x20"}
+      - {series: 'strandline_group_members{group="nightly",instance="b"}', values: "0x20"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineGroupStuck",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineConnectionsRefused
+    interval: 1m
+    input_series:
+      - {series: 'strandline_connections_unserved_total{instance="a",listener="kafka",reason="refused"}', values: "0+5x20"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineConnectionsRefused",alertstate="firing",instance="a",listener="kafka",reason="refused",severity="warning"}', value: 1}]
