@@ -88,7 +88,8 @@ restart:
 apply:
   # The text of the file, in TOML or YAML: `--set-file apply.file=shop.yaml`. Empty for no job.
   file: ""
-  # The texts of the schemas that it names, by their relative paths.
+  # The texts of the schemas that it names, by their relative paths. A dot in a key needs a backslash:
+  # `--set-file 'apply.files.schemas/order\.avsc=schemas/order.avsc'`.
   files: {}
   # Secret whose keys become the variables that `password_env` names.
   secretName: ""

@@ -1,6 +1,16 @@
 {{- /* `helm upgrade --reuse-values` of an earlier chart has no `apply`. */}}
 {{- $apply := .Values.apply | default dict }}
 {{- if $apply.file }}
+{{- range $path, $_ := $apply.files }}
+  {{- if or (hasPrefix "/" $path) (hasPrefix ".." $path) (has ".." (splitList "/" $path)) }}
+    {{- fail (printf "apply.files has the path %s, which Kubernetes cannot mount; put the schema below the directory of apply.file" $path) }}
+  {{- end }}
+{{- end }}
+{{- /*
+`helm template` renders an installation each time, and `kubectl apply` neither runs nor changes a job that exists. So each
+such rendering names a new job. A digest of the file would not do: after a revert, the job of that name has already run.
+*/}}
+{{- $suffix := ternary (printf "-%s" (randAlphaNum 6 | lower)) "" .Release.IsInstall }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -17,17 +27,26 @@ binaryData:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "strandline.name" . }}-apply
+  name: {{ include "strandline.name" . }}-apply{{ $suffix }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 3
+  ttlSecondsAfterFinished: 86400
+  # The attempts span ten minutes, because the nodes refuse the job's TLS and login until an upgrade has turned these on.
+  backoffLimit: 6
+  # Another attempt does not mend a wrong file.
+  podFailurePolicy:
+    rules:
+      - action: FailJob
+        onExitCodes: { operator: In, values: [2] }
   template:
     metadata:
-      labels: {{- include "strandline.labels" . | nindent 8 }}
+      labels:
+        {{- include "strandline.labels" . | nindent 8 }}
+        app.kubernetes.io/component: apply
     spec:
       {{- include "strandline.pod" . | nindent 6 }}
       restartPolicy: Never
