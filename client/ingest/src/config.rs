@@ -167,7 +167,12 @@ impl IngestConfig {
         }
         self.schemas.iter().try_for_each(SchemaRule::check)?;
         let compile = |version| Rules::of_version(self.rules.clone(), version);
-        Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?, compile(RulesVersion::V3)?])
+        Ok([
+            compile(RulesVersion::V1)?,
+            compile(RulesVersion::V2)?,
+            compile(RulesVersion::V3)?,
+            compile(RulesVersion::V4)?,
+        ])
     }
 
     pub(super) fn store_timeout(&self) -> Duration {

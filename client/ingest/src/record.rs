@@ -20,10 +20,12 @@
 //! If the cluster has rules, gateways add the header `ingest-revision` with the revision that they have used.
 //!
 //! By the header ID the broker recognises duplicates (`dedup.key` of the topics). Its name tells the
-//! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2`, `ingest-id-3`. Its value is the event's
+//! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2` and so on. Its value is the event's
 //! id, with a suffix if the record replaces one that has failed or was removed.
 //!
-//! The records of an upload have its id in the header `ingest-upload`.
+//! The records of an upload have its id in the header `ingest-upload`. A row that is normalised later, because
+//! `strandline produce` wrote it or the rules rejected it, has the header `ingest-row`. That header decides about its
+//! identity, and the version of the topics does not, so a change of the version leaves stored rows as they are.
 //!
 //! If another program wrote the failed record, the dead letter has its converted value, which includes the
 //! time that the event was given.
@@ -65,6 +67,9 @@ pub const TENANT: &str = "ingest-tenant";
 pub const UPLOAD: &str = "ingest-upload";
 /// Header of a record of another program: the number of equal lines before it in its file.
 pub const REPEAT: &str = "ingest-repeat";
+/// Header of a row that was written with version 4 of the rules or later: its number among equal rows. Any other
+/// value says that the record is no row.
+pub const ROW: &str = "ingest-row";
 /// Header of a dead letter: the last error.
 pub const ERROR: &str = "ingest-error";
 /// Header of a dead letter: the number of attempts.
@@ -129,6 +134,11 @@ pub fn upload_id(client: &Client) -> String {
 pub(super) fn upload_in(headers: &[Header]) -> Option<String> {
     header(headers, UPLOAD)
         .filter(|id| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic()))
+}
+
+/// The number of a row among equal rows; `None` if the record is not identified as a row.
+pub(super) fn row_in(headers: &[Header]) -> Option<u64> {
+    header(headers, ROW)?.parse().ok()
 }
 
 /// Adds the upload that a record belongs to.
@@ -263,10 +273,13 @@ fn foreign(
     };
     let earlier = header(&record.headers, REPEAT).filter(|_| rules.version() >= RulesVersion::V3);
     let earlier = earlier.and_then(|count| count.parse().ok()).unwrap_or(0);
-    let found = rules
-        .identify(value, record.timestamp_ms)
-        .map(|found| found.after_equal_ones(earlier))
-        .and_then(still_readable);
+    let found = match row_in(&record.headers) {
+        Some(number) => {
+            rules.identify_row(value, record.timestamp_ms).map(|found| found.after_equal_ones(number))
+        }
+        None => rules.identify(value, record.timestamp_ms).map(|found| found.after_equal_ones(earlier)),
+    };
+    let found = found.and_then(still_readable);
     match tenant_in(&record.headers) {
         Err(why) => {
             let detail = format!("the header {TENANT}: {why}");
@@ -496,6 +509,19 @@ mod tests {
         }
         let elsewhere = Bytes::from_static(b"{\"client\":\"a\",\"note\":\"caf\xe9\"}");
         assert!(matches!(read(&record(elsewhere, 0), &rules).verdict, Verdict::Processed(_)));
+    }
+
+    #[test]
+    fn a_stored_row_has_the_same_identity_before_and_after_a_change_of_the_version() {
+        let row = record(Bytes::from_static(br#"{"Date":"2024-03-15","Text":"Tea","Amount":"-4.50"}"#), 0);
+        let marked =
+            ConsumerRecord { headers: vec![Header::new(ROW, Some(Bytes::from("0")))], ..row.clone() };
+        let id = |record: &ConsumerRecord, version| {
+            read(record, &Rules::of_version(RulesConfig::default(), version).unwrap()).id
+        };
+        assert_eq!(id(&row, RulesVersion::V3), id(&row, RulesVersion::V4));
+        assert_eq!(id(&marked, RulesVersion::V3), id(&marked, RulesVersion::V4));
+        assert_ne!(id(&row, RulesVersion::V4), id(&marked, RulesVersion::V4));
     }
 
     #[test]

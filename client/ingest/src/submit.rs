@@ -14,7 +14,7 @@
 //! If that first record has failed or was removed, the event is written again.
 
 use super::cluster_rules::ActiveRules;
-use super::normalise::{EventId, NormalisedEvent, Rules, Sender};
+use super::normalise::{EventId, NormalisedEvent, Rejection, RowCounter, Rules, Sender};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
 use super::removal::RecordPosition;
@@ -113,6 +113,8 @@ pub(super) struct Options {
     pub(super) delivery: Option<String>,
     /// Id of the upload that the events belong to.
     pub(super) upload: Option<String>,
+    /// Whether the events are the rows of a table.
+    pub(super) is_table: bool,
 }
 
 /// Normalises an event that arrives at `arrival_ms`, and finds its tenant and identity. `delivery` is the id of a
@@ -125,9 +127,32 @@ pub(super) fn identify(
     delivery: Option<String>,
     name: impl FnOnce() -> String,
 ) -> (Tenant, CheckedEvent) {
-    let found = rules
-        .identify_delivered(text, arrival_ms, delivery)
-        .and_then(|found| rules.unless_batch(text, found));
+    let found = rules.identify_delivered(text, arrival_ms, delivery);
+    with_identity(rules, text, sender, found, name)
+}
+
+/// Like [`identify`], for a row with this `number` among the equal rows of its table.
+pub(super) fn identify_row(
+    rules: &Rules,
+    text: &str,
+    arrival_ms: i64,
+    sender: &Sender,
+    number: u64,
+    name: impl FnOnce() -> String,
+) -> (Tenant, CheckedEvent) {
+    let found = rules.identify_row(text, arrival_ms).map(|found| found.after_equal_ones(number));
+    with_identity(rules, text, sender, found, name)
+}
+
+/// Gives the result of normalising `text` its tenant and identity.
+fn with_identity(
+    rules: &Rules,
+    text: &str,
+    sender: &Sender,
+    found: Result<NormalisedEvent, Rejection>,
+    name: impl FnOnce() -> String,
+) -> (Tenant, CheckedEvent) {
+    let found = found.and_then(|found| rules.unless_batch(text, found));
     let (tenant, found) = rules.with_owner(text, sender, found);
     let found = match found {
         Ok(found) => {
@@ -142,6 +167,11 @@ pub(super) fn identify(
 }
 
 impl Options {
+    /// Whether the events are identified as rows. The id of a delivery tells them apart by itself.
+    fn has_rows(&self, rules: &Rules) -> bool {
+        self.is_table && self.delivery.is_none() && rules.tells_rows_apart()
+    }
+
     fn delivery_of(&self, at: usize) -> Option<String> {
         self.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"))
     }
@@ -175,6 +205,10 @@ impl JudgedRequest<'_> {
                 if let Some(delivery) = self.options.delivery_of(at) {
                     record = record.header(record::DELIVERY, delivery);
                 }
+                // Equal rejected rows are one record, which stands for the first of them.
+                if self.options.has_rows(self.rules) {
+                    record = record.header(record::ROW, "0");
+                }
             }
         }
         record = record::with_upload(record, self.options.upload.clone());
@@ -206,12 +240,21 @@ impl Ingest {
         let mut tenants = Vec::new();
         let mut all = Vec::new();
         let mut lines = BTreeMap::new();
+        let mut rows = RowCounter::default();
         for (at, original) in events.iter().enumerate() {
             let name = || format!("{:016x}-{at}", *request);
-            let (tenant, found) =
-                identify(rules, original.get(), wall_ms, &options.sender, options.delivery_of(at), name);
+            let (tenant, found) = if options.has_rows(rules) {
+                identify_row(rules, original.get(), wall_ms, &options.sender, 0, name)
+            } else {
+                identify(rules, original.get(), wall_ms, &options.sender, options.delivery_of(at), name)
+            };
             tenants.push(tenant);
             all.push(match found {
+                (_, Ok(found)) if found.row.is_some() => {
+                    let number = rows.add(&found);
+                    let found = found.after_equal_ones(number);
+                    (found.id(), Ok(found))
+                }
                 (id, Ok(found)) if found.is_log_line => {
                     let found = found
                         .after_equal_ones(*lines.entry(id).and_modify(|earlier| *earlier += 1).or_insert(0));
@@ -306,6 +349,35 @@ impl Ingest {
             submitted.push(SubmittedEvent::new(id, found, outcome));
         }
         Ok(submitted)
+    }
+
+    /// Counts the new rows that the store also has under the identity that they would have without their cells: that
+    /// of JSON, and of earlier versions of the rules. `None` if the store cannot tell.
+    pub(super) async fn rows_stored_otherwise(
+        &self,
+        rules: &Rules,
+        events: &[&RawValue],
+        submitted: &[SubmittedEvent],
+    ) -> Option<usize> {
+        let mut lookups = Vec::new();
+        for (event, one) in events.iter().zip(submitted) {
+            let Some(found) = &one.found else { continue };
+            let is_duplicate = matches!(one.outcome, Outcome::Settled { duplicate: true, .. });
+            if is_duplicate || !found.row.is_some_and(|row| row.is_identified_by_cells) {
+                continue;
+            }
+            let Ok(plain) = rules.identify(event.get(), 0) else { continue };
+            let plain = NormalisedEvent { tenant: found.tenant.clone(), ..plain };
+            lookups.push(lookup(&found.tenant, plain.id(), &Ok(plain)));
+        }
+        let store = match self.stage() {
+            _ if lookups.is_empty() => return Some(0),
+            Stage::Idle => return Some(0),
+            Stage::Open(store) => store,
+            Stage::Starting | Stage::Waiting(_) | Stage::Opening(_) => return None,
+        };
+        let stored = store.get(lookups).await.ok()?;
+        Some(stored.values().filter(|event| event.status == Status::Processed).count())
     }
 
     /// Gives the tenants their quota back for events that added no record to the log.

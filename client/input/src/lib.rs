@@ -24,5 +24,5 @@ pub use checked::CheckedReader;
 pub use decimals::{DecimalSign, Decimals, Evidence, both_readings};
 pub use encoding_rs::Encoding;
 pub use packed::{OpenedFile, UnpackError, UnpackedFile, decompress, is_packed, open, unpack};
-pub use rows::Rows;
+pub use rows::{Rows, plain_amount};
 pub use text::{DecodingReader, decode, encoding, is_invisible, trimmed};

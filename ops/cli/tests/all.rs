@@ -37,6 +37,7 @@ mod ingest_analytics;
 mod ingest_archive;
 mod ingest_copies;
 mod ingest_databases;
+mod ingest_rows;
 mod ingest_rules;
 mod ingest_schemas;
 mod ingest_senders;

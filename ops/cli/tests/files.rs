@@ -101,10 +101,9 @@ fn events_that_differ_count_and_repeated_ones_do_not() {
         assert_eq!((&found.0, &found.1), (&json!(2), &json!(duplicates)), "{}", found.2);
     }
     assert_eq!(totals(&gateway, "X"), (json!(2), json!(40)));
-    // Without numbers they are one event, which the response points out.
+    // Without numbers, their other cells tell them apart.
     let found = send(&[], "place;client;type;amount;date\n1;Y;buy;20;2024-06-01\n2;Y;buy;20;2024-06-01\n");
-    assert_eq!(found.1, 1);
-    assert!(found.2["hint"].as_str().is_some_and(|hint| hint.contains("id_fields")), "{}", found.2);
+    assert_eq!((&found.1, &found.2["hint"]), (&json!(0), &json!(null)), "{}", found.2);
 
     // Lines of a log, also as OpenTelemetry exports them.
     let found =
@@ -157,12 +156,12 @@ fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
     let command = hint.split('`').nth(1).expect("a command").to_owned();
     let words: Vec<&str> = command.split(' ').skip(1).collect();
     single.cli.ok(&words);
-    wait_for("the gateway to use the new rules", || status()["rulesVersion"] == 3);
+    wait_for("the gateway to use the new rules", || status()["rulesVersion"] == 4);
     assert_eq!((duplicates(), duplicates()), (json!(0), json!(2)));
     assert_eq!(totals(&gateway, "a"), (json!(3), json!(60)));
     wait_for("the other topics to follow", || {
         let rejected = get(&gateway.address, "/v1/topics/ingest.rejected").expect(200);
-        rejected["configs"]["dedup.key"] == "header:ingest-id-3"
+        rejected["configs"]["dedup.key"] == "header:ingest-id-4"
     });
 }
 

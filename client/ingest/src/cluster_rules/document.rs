@@ -87,7 +87,12 @@ impl ClusterRules {
             Rules::of_version(self.rules.clone(), version)
                 .map(|rules| rules.with_tenant_field(self.tenants.field.clone()))
         };
-        Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?, compile(RulesVersion::V3)?])
+        Ok([
+            compile(RulesVersion::V1)?,
+            compile(RulesVersion::V2)?,
+            compile(RulesVersion::V3)?,
+            compile(RulesVersion::V4)?,
+        ])
     }
 }
 

@@ -1,6 +1,6 @@
 //! Splits the body of a request into events.
 
-use crate::normalise::{ColumnChoice, Columns, Rules, RulesVersion};
+use crate::normalise::{ColumnChoice, Columns, Rules, RulesVersion, UnreadColumn};
 use crate::otlp;
 use axum::http::StatusCode;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
@@ -16,6 +16,7 @@ pub(super) struct Body<'a> {
     pub(super) events: Vec<Cow<'a, RawValue>>,
     /// The columns that were read, if the body is a table.
     pub(super) columns: Option<BTreeMap<&'static str, Option<String>>>,
+    pub(super) unread_columns: Vec<UnreadColumn>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -42,6 +43,7 @@ pub(super) fn parse<'a>(
     let table = text;
     let text = text.trim();
     let mut columns = None;
+    let mut unread_columns = Vec::new();
     let mut warnings = Vec::new();
     let events: Vec<Cow<'a, RawValue>> = match text.as_bytes().first() {
         None => return Err(no_events()),
@@ -65,7 +67,9 @@ pub(super) fn parse<'a>(
             Err(_) => {
                 let wrong = |why| Problem::invalid(format!("the body: {why}")).hint("nothing was ingested");
                 let table = rows(table, most, room_bytes, rules, choice).map_err(wrong)?;
-                (columns, warnings) = (table.columns, table.warnings);
+                columns = table.columns;
+                unread_columns = table.unread_columns;
+                warnings = table.warnings;
                 table.events
             }
         },
@@ -86,7 +90,7 @@ pub(super) fn parse<'a>(
             format!("the request has more than {most} events"),
         )
         .hint("send them in several requests")),
-        _ => Ok(Body { events, columns, warnings }),
+        _ => Ok(Body { events, columns, unread_columns, warnings }),
     }
 }
 
@@ -162,5 +166,10 @@ fn rows<'a>(
     {
         events.push(Cow::Owned(RawValue::from_string(event).map_err(|error| error.to_string())?));
     }
-    Ok(Body { events, columns: Some(table.used().into_iter().collect()), warnings: table.warnings() })
+    Ok(Body {
+        events,
+        columns: Some(table.used().into_iter().collect()),
+        unread_columns: table.unread(),
+        warnings: table.warnings(),
+    })
 }

@@ -4,7 +4,9 @@ use super::body::{Body, no_events, parse};
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
 use super::{MountedPipeline, complete_store, pipeline};
-use crate::normalise::{Amount, ColumnChoice, Review, Rules, RulesVersion, Sender, format_time};
+use crate::normalise::{
+    Amount, ColumnChoice, Review, Rules, RulesVersion, Sender, UnreadColumn, format_time,
+};
 use crate::otlp;
 use crate::pipeline::Ingest;
 use crate::record::upload_id;
@@ -18,7 +20,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{is_readable, offload, once_per_key};
@@ -147,8 +149,8 @@ pub(super) struct Answer {
     /// another field may be the amount or the time, if one of them is blank, or if `"1.200"` may have a thousands
     /// separator. It is also given if the zone, the time of day or `PM` is in a field that is not read, if the event
     /// contains a list of events, or if different events have one identity. For a table, it also reports that no
-    /// column is the time, or that the last row is the sum of the others. Of the events that have the same fields,
-    /// filled in the same way, the first 20 are examined.
+    /// column is the time, that the last row is the sum of the others, or that rows may count twice. Of the events that
+    /// have the same fields, filled in the same way, the first 20 are examined.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     hint: Option<String>,
@@ -164,7 +166,11 @@ pub(super) struct Answer {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>, nullable = false)]
     columns: Option<BTreeMap<&'static str, Option<String>>>,
-    /// For an upload or a dry run: the sum of the amounts that were read, including those of duplicates.
+    /// For a table: the columns that are not read. Check that none of them has a sign, a currency or a quantity.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unread_columns: Vec<UnreadColumn>,
+    /// For an upload or a dry run: the sum that its events count as. Each event is in it once, even if the request
+    /// repeats it or an earlier request has brought it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<f64>, nullable = false)]
     sum: Option<Amount>,
@@ -295,7 +301,7 @@ async fn carry_out(
     }
     // Each log record of an export repeats its resource, and each row of a table its header.
     let most = app.config.max_inflight_bytes.max(8 * body.len() + (1 << 20));
-    let Body { events, columns, mut warnings } =
+    let Body { events, columns, unread_columns, mut warnings } =
         parse(&body, ingest.config.max_events, Some(most), rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let bytes: usize = events.iter().map(|event| event.get().len()).sum();
@@ -316,6 +322,7 @@ async fn carry_out(
         wait: true,
         delivery: delivery(&request, rules),
         upload: upload.clone(),
+        is_table: columns.is_some(),
     };
     let submitted = if dry_run {
         // The events have no positions to show.
@@ -331,12 +338,9 @@ async fn carry_out(
         review.add(index, event.get(), one.found.as_ref());
     }
     warnings.extend(review.hints(columns.is_some()));
+    warnings.extend(double_count_hint(ingest.rows_stored_otherwise(rules, &events, &submitted).await));
     let hint = (!warnings.is_empty()).then(|| warnings.join("; "));
-    let sum = (dry_run || upload.is_some()).then(|| {
-        let mut sum = Amount::zero();
-        submitted.iter().flat_map(|one| &one.found).for_each(|found| sum.add(&found.event.amount));
-        sum
-    });
+    let sum = (dry_run || upload.is_some()).then(|| counted_sum(&submitted));
     let error = submitted.iter().find_map(|one| match &one.outcome {
         Outcome::Unwritten(error) => Some(error.clone()),
         _ => None,
@@ -366,9 +370,37 @@ async fn carry_out(
             dry_run,
             upload,
             columns,
+            unread_columns,
             sum,
         }),
     ))
+}
+
+/// The sum of the accepted events, with each identity once.
+fn counted_sum(submitted: &[SubmittedEvent]) -> Amount {
+    let mut counted = BTreeSet::new();
+    let mut sum = Amount::zero();
+    for one in submitted {
+        if let Some(found) = &one.found
+            && counted.insert(one.id)
+        {
+            sum.add(&found.event.amount);
+        }
+    }
+    sum
+}
+
+/// The hint for the result of [`Ingest::rows_stored_otherwise`].
+fn double_count_hint(rows: Option<usize>) -> Option<String> {
+    let earlier = "sent as JSON or before version 4 of the rules";
+    match rows {
+        Some(0) => None,
+        Some(count) => Some(format!(
+            "{count} rows have the client, metric, amount and time of an event that was {earlier}; if they are the \
+             same events, they count twice, so delete one of the uploads (DELETE /api/events?upload=ID)"
+        )),
+        None => Some(format!("the store could not compare the rows with events that were {earlier}")),
+    }
 }
 
 /// Ingest logs of OpenTelemetry
@@ -509,14 +541,15 @@ async fn register_one(
     let ingest = pipeline(&mounted)?;
     let rules = &budget.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
-    let events = parse(&body, 1, None, rules, &choice)?.events;
-    let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
+    let body = parse(&body, 1, None, rules, &choice)?;
+    let events: Vec<&RawValue> = body.events.iter().map(Cow::as_ref).collect();
     let options = Options {
         budget,
         sender,
         simulate_failure,
         wait: false,
         upload: None,
+        is_table: body.columns.is_some(),
         delivery: delivery(&request, rules),
     };
     let Some(one) = ingest.submit(&events, options).await?.pop() else {

@@ -15,7 +15,7 @@ use super::date_order::{DateOrder, Dates};
 use super::event_time::time_of_day;
 use super::fields::is_alike;
 use super::unread::{AmountAmbiguity, alternatives};
-use super::{Rules, RulesVersion, excerpt};
+use super::{Rules, RulesVersion, UnreadColumn, excerpt};
 use std::io::BufRead;
 use strandline_input::{Decimals, Rows, trimmed};
 
@@ -26,6 +26,8 @@ const AMOUNT: usize = 2;
 const TIME: usize = 3;
 /// The choice of no column.
 const NONE: &str = "none";
+/// Ends the name of a column that the rules would have read in place of the chosen one.
+pub(super) const UNUSED: &str = " (unused)";
 
 /// The sender's description of a table.
 #[derive(Debug, Default)]
@@ -64,6 +66,8 @@ pub struct Columns<'r, R> {
     /// Columns whose numbers may be meant as the amount, each with whether it has had a number.
     competing_amounts: Vec<(usize, bool)>,
     dates: Dates,
+    /// The columns that may turn out not to be read, by their position.
+    unread: Vec<(usize, UnreadColumn)>,
 }
 
 impl<'r, R: BufRead> Columns<'r, R> {
@@ -79,7 +83,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
         room_bytes: Option<usize>,
     ) -> Result<Self, String> {
         let is_chosen = |name: &str| choice.names.iter().flatten().any(|chosen| is_alike(chosen, name));
-        let rows = Rows::open(input, |name| rules.knows_field(name) || is_chosen(name))?;
+        let rows = Rows::open(input, |name| rules.knows_field(name) || is_chosen(name))
+            .map_err(with_header_advice)?;
         let rows = if let Some(bytes) = room_bytes { rows.with_room(bytes) } else { rows };
         let names = rows.names().to_vec();
         let members = members(&names, rules, choice)?;
@@ -111,9 +116,14 @@ impl<'r, R: BufRead> Columns<'r, R> {
         }
         let times = &parts[TIME].columns;
         let clock = times.iter().copied().find(|at| times.len() > 1 && is_alike(&members[*at], "time"));
+        let unread = (0..names.len())
+            .filter(|at| !names[*at].is_empty() && !is_read_beside_parts(rules, &members[*at]))
+            .map(|at| (at, UnreadColumn::new(names[at].clone())))
+            .collect();
         let rows = rows.renamed(members).with_amounts(|name| rules.is_amount(name), decimals);
         let rows = if rules.has_decimal_comma() { rows.with_configured_comma() } else { rows };
         let rows = if let Some(column) = amount { rows.counting(column) } else { rows };
+        let rows = if rules.version() >= RulesVersion::V4 { rows.with_accounting_amounts() } else { rows };
         let rows = if choice.no_totals { rows.without_totals() } else { rows };
         Ok(Columns {
             rules,
@@ -125,6 +135,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
             lacks_time,
             competing_amounts,
             dates: Dates::default(),
+            unread,
         })
     }
 
@@ -148,6 +159,9 @@ impl<'r, R: BufRead> Columns<'r, R> {
         let Some(event) = self.rows.next_event()? else { return Ok(None) };
         for (at, has_number) in self.competing_amounts.iter_mut().filter(|(_, has_number)| !has_number) {
             *has_number = self.rules.looks_like_amount(&self.names[*at], trimmed(self.rows.cell(*at)));
+        }
+        for (at, column) in &mut self.unread {
+            column.add(trimmed(self.rows.cell(*at)));
         }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
         let event = checked.map(|()| self.with_year_first(event));
@@ -247,6 +261,15 @@ impl<'r, R: BufRead> Columns<'r, R> {
         all.map(|(what, column)| (what, column.map(|at| self.names[at].clone()))).collect()
     }
 
+    /// The columns that have had values and are not read, in the order of the header.
+    pub fn unread(&self) -> Vec<UnreadColumn> {
+        let mut read: Vec<usize> =
+            self.parts.iter().filter_map(|part| part.columns.first().copied()).collect();
+        read.extend(self.clock.filter(|_| self.is_joined));
+        let unread = self.unread.iter().filter(|(at, column)| !read.contains(at) && !column.is_blank());
+        unread.map(|(_, column)| column.clone()).collect()
+    }
+
     /// Warnings about the rows so far.
     pub fn warnings(&self) -> Vec<String> {
         let blank =
@@ -278,6 +301,24 @@ impl<'r, R: BufRead> Columns<'r, R> {
 
 fn advice(part: usize) -> String {
     format!("name the column (?{0}Column=NAME, --{0}-column NAME)", PARTS[part].0)
+}
+
+/// Adds the remedies to the error for a first row that names no known field.
+fn with_header_advice(error: String) -> String {
+    if !error.ends_with("no known field name") {
+        return error;
+    }
+    format!(
+        "{error}; if that line is the header, name the columns (?amountColumn=NAME&timeColumn=NAME, --amount-column \
+         NAME --time-column NAME), and otherwise remove the lines above the header"
+    )
+}
+
+/// Whether the rules read a column as an id, as the tenant, or as a nested object.
+fn is_read_beside_parts(rules: &Rules, name: &str) -> bool {
+    let mut known =
+        rules.names.id_fields.iter().chain(&rules.tenant_field).chain(&rules.config.payload_fields);
+    known.any(|known| is_alike(known, name))
 }
 
 /// The columns that the rules know for a part, in the order in which they try them.
@@ -318,7 +359,7 @@ fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec
         // The time of day still completes a chosen date.
         let stays = |at: usize| part == TIME && chosen.is_some() && is_alike(&names[at], "time");
         for at in competing.iter().copied().filter(|at| Some(*at) != chosen && !stays(*at)) {
-            members[at] += " (unused)";
+            members[at] += UNUSED;
         }
         if let Some(at) = chosen.filter(|at| competing.first() != Some(at)) {
             members[at] = PARTS[part].1.to_owned();
@@ -351,6 +392,13 @@ mod tests {
     fn a_table_is_refused_if_a_default_or_another_column_would_replace_a_value() {
         for (table, says) in [
             ("Client,Amount (EUR)\na,1250.50", r#"line 2 has "1250.50" in "Amount (EUR)""#),
+            ("Buchungstag;Betrag\n15.01.2024;1,50", "name the columns"),
+            ("Opening balance,100\nDate,Amount\n2024-01-15,1", "remove the lines above the header"),
+            ("Date,Amount\n01/15/24,1", r#"a year of two digits"#),
+            ("Date,Amount\n01/15/24,1", r#"such as "%m/%d/%y""#),
+            ("Date,Amount\n15.01.24,1", r#"such as "%d.%m.%y""#),
+            ("Client,Amount\na,$1\nb,€2", "is not a number"),
+            ("Client,Amount\na,(-1)", "is not a number"),
             ("Client;Umsatz\na;1.250,50 €", "not be read as the amount"),
             ("Quantity,netAmount\n2,80", "not be read as the amount"),
             ("Quantity,Total (EUR)\n2,80", "not be read as the amount"),
@@ -416,6 +464,10 @@ mod tests {
                 Some("Tag"),
                 "1.5 2024-01-15T09:05|Netto|Tag|Time",
             ),
+            ("Net\n$12.00", Some("Net"), None, "12 1970-01-01T00:00|Net"),
+            ("client,Net\na,\"($1,200.25)\"", Some("Net"), None, "-1200.25 1970-01-01T00:00|client|Net"),
+            ("client;amount\na;1.200,25- €", None, None, "-1200.25 1970-01-01T00:00|client|amount"),
+            ("amount\n\u{2212}12.25", None, None, "-12.25 1970-01-01T00:00|amount"),
             ("amount,quantity\n,3", Some("amount"), None, "0 1970-01-01T00:00|amount"),
             ("amount,quantity\n9,3", Some("quantity"), None, "3 1970-01-01T00:00|quantity"),
             ("type,zip,born\na,10115,1990-01-15", Some("none"), Some("none"), "0 1970-01-01T00:00|type"),

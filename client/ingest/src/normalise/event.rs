@@ -13,8 +13,8 @@
 //!
 //! That is the id in the default tenant. [`EventId::within`] derives the id in any other tenant from it.
 
-use super::Amount;
 use super::time::format_time;
+use super::{Amount, TableRow};
 use crate::tenant::Tenant;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -52,6 +52,8 @@ pub struct NormalisedEvent {
     pub has_amount: bool,
     /// Whether it is a line of a log that only its text identifies. A program may log the same twice in a millisecond.
     pub is_log_line: bool,
+    /// Present if the event is identified as the row of a table.
+    pub row: Option<TableRow>,
 }
 
 impl NormalisedEvent {
@@ -63,9 +65,9 @@ impl NormalisedEvent {
         self
     }
 
-    /// Tells the line of a log from the `earlier` equal ones in its request or file.
+    /// Tells the line of a log or the row of a table from the `earlier` equal ones in its request or file.
     pub fn after_equal_ones(mut self, earlier: u64) -> Self {
-        if self.is_log_line && earlier > 0 {
+        if (self.is_log_line || self.row.is_some()) && earlier > 0 {
             self.own_id = Some(format!("{}\n#{earlier}", self.own_id.unwrap_or_default()));
         }
         self

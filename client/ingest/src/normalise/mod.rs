@@ -22,11 +22,13 @@ mod own_id;
 mod owner;
 mod path;
 mod review;
+mod row;
 mod rules;
 mod rules_config;
 mod time;
 mod time_parts;
 mod unread;
+mod unread_columns;
 mod version;
 
 pub use columns::{ColumnChoice, Columns};
@@ -35,10 +37,12 @@ pub use event::{Event, EventId, NormalisedEvent};
 pub(crate) use name::composed;
 pub use owner::Sender;
 pub use review::Review;
+pub use row::{RowCounter, TableRow};
 pub use rules::Rules;
 pub use rules_config::RulesConfig;
 pub use strandline_input::Amount;
 pub use time::{bound, format_time, is_local_time, parse_bound};
+pub use unread_columns::UnreadColumn;
 pub use version::RulesVersion;
 
 use std::fmt;

@@ -55,6 +55,8 @@ pub struct Review<'r> {
     merged: u64,
     /// Number of events that count as one with an earlier one of the same text.
     repeated: u64,
+    /// Whether an event has had a time and no id.
+    lacks_id: bool,
 }
 
 impl<'r> Review<'r> {
@@ -69,6 +71,7 @@ impl<'r> Review<'r> {
             texts: BTreeMap::new(),
             merged: 0,
             repeated: 0,
+            lacks_id: false,
         }
     }
 
@@ -101,20 +104,41 @@ impl<'r> Review<'r> {
                 hints.push(hint.clone());
             }
         }
-        // Equal JSON is a retry, but equal rows may be two sales.
-        let count = self.merged + if is_table { self.repeated } else { 0 };
-        if count > 0 {
-            let advice = match self.rules.version() {
-                RulesVersion::V1 => outdated(RulesVersion::V1),
-                _ => "give each an id, in a field such as \"id\" or one that ingest.rules.id_fields names"
-                    .to_owned(),
-            };
-            hints.push(format!(
-                "{count} events have the same client, metric, amount and time as an earlier one, and count once with \
-                 it; if they are different events: {advice}"
-            ));
-        }
+        hints.extend(if is_table { self.merged_rows() } else { self.merged_events() });
         hints
+    }
+
+    /// The hint about different events that count as one. Equal JSON is a retry, and needs none.
+    fn merged_events(&self) -> Option<String> {
+        if self.merged == 0 {
+            return None;
+        }
+        let advice = match self.rules.version() {
+            RulesVersion::V1 => outdated(RulesVersion::V1),
+            _ => "give each an id, in a field such as \"id\" or one that ingest.rules.id_fields names"
+                .to_owned(),
+        };
+        Some(format!(
+            "{} events have the same client, metric, amount and time as an earlier one, and count once with it; if \
+             they are different events: {advice}",
+            self.merged
+        ))
+    }
+
+    /// The hint about rows that count as one. Earlier rules may also merge a row with one of another file.
+    fn merged_rows(&self) -> Option<String> {
+        let count = self.merged + self.repeated;
+        if self.rules.tells_rows_apart() {
+            return (count > 0)
+                .then(|| format!("{count} rows repeat an earlier row and its id, and count once with it"));
+        }
+        (count > 0 || self.lacks_id).then(|| {
+            format!(
+                "rows with the same client, metric, amount, time and id count once, also across files ({count} rows \
+                 repeat one of this file), because {}",
+                outdated(self.rules.version())
+            )
+        })
     }
 
     fn note(&mut self, kind: HintKind, number: u64, hint: Option<String>) {
@@ -193,6 +217,7 @@ impl<'r> Review<'r> {
         if is_always_new {
             return;
         }
+        self.lacks_id |= found.own_id.is_none();
         if self.texts.len() >= REMEMBERED {
             self.texts.clear();
         }

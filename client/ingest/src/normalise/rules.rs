@@ -13,6 +13,7 @@ use super::name;
 use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
 use super::path;
+use super::row::{self, TableRow};
 use super::rules_config::{RulesConfig, VersionedNames};
 use super::time;
 use super::version::RulesVersion;
@@ -181,6 +182,45 @@ impl Rules {
         arrival_ms: i64,
         delivery: Option<String>,
     ) -> Result<NormalisedEvent, Rejection> {
+        self.check_size(text)?;
+        self.with_reader(text, |event| self.identify_read(event, arrival_ms, delivery))
+    }
+
+    /// Whether new rows of tables get their identity from [`identify_row`](Self::identify_row).
+    pub fn tells_rows_apart(&self) -> bool {
+        self.version >= RulesVersion::V4
+    }
+
+    /// Like [`identify`](Self::identify), for the row of a table. A [`RowCounter`](super::RowCounter) then tells it
+    /// from equal rows.
+    ///
+    /// # Errors
+    /// Why the event was rejected, for its sender.
+    pub fn identify_row(&self, text: &str, arrival_ms: i64) -> Result<NormalisedEvent, Rejection> {
+        self.check_size(text)?;
+        self.with_reader(text, |event| {
+            let mut found = self.identify_read(event, arrival_ms, None)?;
+            let id = match &event.cloud_event {
+                Some(id) => Some(id.clone()),
+                None => event.own_id()?,
+            };
+            if id.is_none() && !found.has_time {
+                // The same row in the file of another day is another event.
+                return Ok(found);
+            }
+            let cells = row::digest_of_cells(event.outer, &event.read_names()?);
+            let has_id = id.is_some();
+            // The cells take the place of the whole text where the id is not enough.
+            let is_identified_by_cells = !has_id || found.own_id != id;
+            if is_identified_by_cells {
+                found.own_id = own_id::joined(id.into_iter().chain([cells.to_string()]));
+            }
+            found.row = Some(TableRow { cells, has_id, is_identified_by_cells });
+            Ok(found)
+        })
+    }
+
+    fn check_size(&self, text: &str) -> Result<(), Rejection> {
         if text.len() > self.config.max_event_bytes {
             return Err(Rejection::new(
                 Reason::TooLarge,
@@ -191,7 +231,7 @@ impl Rules {
                 ),
             ));
         }
-        self.with_reader(text, |event| self.identify_read(event, arrival_ms, delivery))
+        Ok(())
     }
 
     /// The fields from which an event's amount and time are read.
@@ -293,6 +333,7 @@ impl Rules {
             is_undated,
             has_amount,
             is_log_line,
+            row: None,
         })
     }
 
@@ -448,6 +489,21 @@ impl<'r, 'a> Reader<'r, 'a> {
                 Ok(own_id::joined(ids))
             }
         }
+    }
+
+    /// The names of the fields that have given the client, the metric, the amount and the time.
+    fn read_names(&self) -> Result<Vec<&'r str>, Rejection> {
+        let config = &self.rules.config;
+        let (time, time_of_day_ms) = self.pick_time()?;
+        let client = self.pick_name(&config.client_fields)?;
+        let metric = self.pick_name(&config.metric_fields)?;
+        let amount = self.pick_amount()?;
+        let mut names: Vec<&str> =
+            [client, metric, amount, time].into_iter().flatten().map(|(name, _)| name).collect();
+        if time_of_day_ms.is_some() {
+            names.push("time");
+        }
+        Ok(names)
     }
 
     fn pick_amount(&self) -> Result<NamedField<'r, 'a>, Rejection> {

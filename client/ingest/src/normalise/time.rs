@@ -218,9 +218,18 @@ fn words(text: &str) -> Result<Moment, String> {
         && is_number(second, 2)
         && is_number(year, 4)
     {
-        return Err("may have the day or the month first; write it as 2024-01-15, or name the order in \
-                    ingest.rules.time_formats, such as \"%d.%m.%Y\""
-            .into());
+        let separator = day.chars().find(|c| "/.-".contains(*c)).unwrap_or('.');
+        let is_month_first = second.parse::<u16>().is_ok_and(|number| number > 12);
+        let order = if is_month_first { format!("%m{separator}%d") } else { format!("%d{separator}%m") };
+        let (doubt, year) = if year.len() == 2 {
+            ("has a year of two digits, so it may have the year, the day or the month first", "%y")
+        } else {
+            ("may have the day or the month first", "%Y")
+        };
+        return Err(format!(
+            "{doubt}; write it as 2024-01-15, or name the order in ingest.rules.time_formats, such as \
+             \"{order}{separator}{year}\""
+        ));
     }
     Err(EXPECTED.into())
 }

@@ -23,13 +23,16 @@ pub enum RulesVersion {
     /// Names of fields may be paths, and their order counts more than their letter case. A date is joined with a time
     /// of day, and implausible times are rejected.
     V3,
+    /// The rows of a table are told apart by their cells, and by their number among equal rows. Amounts in a table
+    /// may be written as in accounting. JSON is read as in version 3.
+    V4,
 }
 
 impl RulesVersion {
     /// The version of new installations.
-    pub const LATEST: Self = RulesVersion::V3;
+    pub const LATEST: Self = RulesVersion::V4;
     /// Every version.
-    pub const ALL: [Self; 3] = [RulesVersion::V1, RulesVersion::V2, RulesVersion::V3];
+    pub const ALL: [Self; 4] = [RulesVersion::V1, RulesVersion::V2, RulesVersion::V3, RulesVersion::V4];
 
     /// Name of the record header that contains the identity of the event.
     pub fn header(self) -> &'static str {
@@ -37,6 +40,7 @@ impl RulesVersion {
             RulesVersion::V1 => "ingest-id",
             RulesVersion::V2 => "ingest-id-2",
             RulesVersion::V3 => "ingest-id-3",
+            RulesVersion::V4 => "ingest-id-4",
         }
     }
 
@@ -96,6 +100,6 @@ mod tests {
         }
         assert_eq!(RulesVersion::find("header:ingest-id"), Ok(Some(RulesVersion::V1)), "as released");
         assert_eq!(RulesVersion::find("none"), Ok(None));
-        assert!(RulesVersion::find("header:ingest-id-4").unwrap_err().contains("knows versions 1 to 3"));
+        assert!(RulesVersion::find("header:ingest-id-5").unwrap_err().contains("knows versions 1 to 4"));
     }
 }

@@ -25,7 +25,7 @@ use crate::normalise::{EventId, Sender};
 use crate::pipeline::Ingest;
 use crate::record::{self, DELIVERY, REASON, REJECTED, TENANT, header};
 use crate::schemas::{CheckedEvent, KeptRecord, RECORD_MISMATCH, RejectionCause};
-use crate::submit::{SubmitError, identify};
+use crate::submit::{SubmitError, identify, identify_row};
 use crate::tenant::Tenant;
 use marks::{Entry, Mark};
 use records::PendingRecord;
@@ -195,7 +195,11 @@ impl Ingest {
             let is_own = &*record.topic == REJECTED;
             let delivery = header(&record.headers, DELIVERY).filter(|_| is_own);
             let name = || if is_own { id.to_string() } else { record::name_of_foreign(record) };
-            found.push(identify(rules, text.get(), record.timestamp_ms, &sender, delivery, name).1);
+            let (_, event) = match record::row_in(&record.headers) {
+                Some(number) => identify_row(rules, text.get(), record.timestamp_ms, &sender, number, name),
+                None => identify(rules, text.get(), record.timestamp_ms, &sender, delivery, name),
+            };
+            found.push(event);
             texts.push(text);
             ids.push((*id, record::upload_in(&record.headers)));
         }

@@ -6,6 +6,7 @@
 //! without a name are skipped. Any other mismatch is an error: in a row with a surplus cell, values would end
 //! up in the wrong columns, and a value without a name would be lost.
 
+mod accounting;
 mod signs;
 mod totals;
 
@@ -15,6 +16,8 @@ use super::header::{
 };
 use super::workbook::NUMBER_MARK;
 use super::{Amount, is_number, trimmed};
+use accounting::AccountingAmounts;
+pub use accounting::plain_amount;
 use csv::{ReaderBuilder, StringRecord};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -66,6 +69,8 @@ pub struct Rows<R> {
     spelling: Decimals,
     signs: Signs,
     separator: u8,
+    /// Present if the amounts that are added up may be written as in accounting.
+    accounting: Option<AccountingAmounts>,
 }
 
 /// The cells of a column so far.
@@ -220,6 +225,7 @@ impl<R: BufRead> Rows<R> {
             spelling: Decimals::Known(None),
             signs: Signs::default(),
             separator,
+            accounting: None,
         })
     }
 
@@ -251,6 +257,11 @@ impl<R: BufRead> Rows<R> {
     pub fn counting(mut self, column: usize) -> Self {
         self.columns[column].is_counted = true;
         self
+    }
+
+    /// Reads `$12.00`, `(12.25)`, `12.25-` and `−12.25` as numbers in the column that is added up.
+    pub fn with_accounting_amounts(self) -> Self {
+        Rows { accounting: Some(AccountingAmounts::default()), ..self }
     }
 
     /// Limits the total size of the events in relation to the size of the table, for callers that hold all of
@@ -305,6 +316,7 @@ impl<R: BufRead> Rows<R> {
                 continue;
             }
             self.take_marks();
+            self.make_amount_plain();
             let found = self.row.len();
             let expected = self.names.len();
             // Spreadsheets may append separators after the last column.
@@ -342,6 +354,15 @@ impl<R: BufRead> Rows<R> {
         if self.columns.iter().any(|column| column.has_point) {
             self.row = self.row.iter().map(|cell| marked_number(cell).unwrap_or(cell)).collect();
         }
+    }
+
+    /// Rewrites an amount in the notation of accounting, so that it is checked and read like any other number.
+    fn make_amount_plain(&mut self) {
+        let Some(accounting) = &mut self.accounting else { return };
+        let Some(counted) = self.columns.iter().position(|column| column.is_counted) else { return };
+        let Some(plain) = self.row.get(counted).and_then(|cell| accounting.plain(cell)) else { return };
+        let cells = self.row.iter().enumerate();
+        self.row = cells.map(|(at, cell)| if at == counted { plain.as_str() } else { cell }).collect();
     }
 
     /// Whether amounts have a decimal comma.

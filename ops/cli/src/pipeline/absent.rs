@@ -6,6 +6,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use strandline_client::{Client, Header, Record, TopicDescription};
 use strandline_gateway::extension::GatewayExtension;
 use strandline_input::{Decimals, Rows};
@@ -77,6 +78,7 @@ pub struct ColumnChoice {
 }
 
 pub type DateOrder = std::convert::Infallible;
+pub type UnreadColumn = String;
 
 pub struct Table<R>(Rows<R>);
 
@@ -111,6 +113,10 @@ impl<R> Table<R> {
         Vec::new()
     }
 
+    pub fn unread(&self) -> Vec<UnreadColumn> {
+        Vec::new()
+    }
+
     pub fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -118,15 +124,16 @@ impl<R> Table<R> {
 
 pub struct Upload<'r> {
     pub id: String,
+    pub is_table: Arc<AtomicBool>,
     rules: &'r Rules,
 }
 
 impl<'r> Upload<'r> {
     pub fn new(_: &Client, rules: &'r PipelineRules, _: &[Header]) -> Result<Self, String> {
-        Ok(Upload { id: String::new(), rules: &rules.active })
+        Ok(Upload { id: String::new(), is_table: Arc::default(), rules: &rules.active })
     }
 
-    pub fn admit(&mut self, _: u64, _: &[u8]) -> bool {
+    pub fn admit(&mut self, _: u64, _: Record, _: &[u8]) -> Option<Record> {
         match self.rules.0 {}
     }
 
@@ -134,12 +141,8 @@ impl<'r> Upload<'r> {
         None
     }
 
-    pub fn hints(&self, _: bool) -> Vec<String> {
+    pub fn hints(&self) -> Vec<String> {
         Vec::new()
-    }
-
-    pub fn mark(&mut self, record: Record, _: &[u8]) -> Record {
-        record
     }
 }
 

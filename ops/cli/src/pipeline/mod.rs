@@ -2,10 +2,11 @@
 //! takes the place of this module.
 
 mod check;
+mod earlier_events;
 mod upload;
 
 pub use check::check_store;
-pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, DateOrder, Rules};
+pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, DateOrder, Rules, UnreadColumn};
 pub use strandline_ingest::record::EVENTS;
 pub use strandline_ingest::{IngestConfig, METRICS};
 pub use upload::Upload;
@@ -71,6 +72,8 @@ pub struct PipelineRules {
     latest: Rules,
     /// False if the defaults stand in for rules that could not be read.
     are_known: bool,
+    /// The time up to which rows may have been stored before the rules told rows apart.
+    earlier_events_end_ms: Option<i64>,
 }
 
 /// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
@@ -101,7 +104,9 @@ pub async fn pipeline_rules(
     let compiled = document.compile().map_err(Failure::usage)?;
     let active = Arc::new(compiled[version as usize].clone());
     let [.., latest] = compiled;
-    Ok(PipelineRules { active, latest, are_known: revision.is_some() })
+    let earlier_events_end_ms =
+        if active.tells_rows_apart() { earlier_events::end_ms(client, events).await } else { None };
+    Ok(PipelineRules { active, latest, are_known: revision.is_some(), earlier_events_end_ms })
 }
 
 /// Whether an export of OpenTelemetry counts as the events in it.

@@ -6,18 +6,27 @@
 use super::PipelineRules;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use strandline_client::{Client, Header, Record};
-use strandline_ingest::normalise::{Review, Sender};
-use strandline_ingest::record::{REPEAT, TENANT, UPLOAD, upload_id};
+use strandline_ingest::normalise::{NormalisedEvent, Review, RowCounter, Sender};
+use strandline_ingest::record::{REPEAT, ROW, TENANT, UPLOAD, upload_id};
 use strandline_ingest::tenant::Tenant;
 
 /// Equal lines are counted among at least this many different ones before them.
 const REMEMBERED: usize = 100_000;
+/// A row may be dated this long after its upload, because of time zones and weekends.
+const DATED_AHEAD_MS: i64 = 7 * 86_400_000;
 
 /// The events of a file so far.
 pub struct Upload<'r> {
     /// The id by which the events can be taken back.
     pub id: String,
+    /// Whether the file is a table. The thread that reads it sets this.
+    pub is_table: Arc<AtomicBool>,
+    rows: RowCounter,
+    /// Whether a row may be stored with the identity that it had before version 4 of the rules.
+    may_count_twice: bool,
     /// Number of lines with each digest: of the recent lines, and of those before.
     lines: [HashMap<u64, u64>; 2],
     rules: &'r PipelineRules,
@@ -37,22 +46,64 @@ impl<'r> Upload<'r> {
             sender = Sender { tenant, may_name_tenant: false };
         }
         let review = Review::new(&rules.active, &rules.latest);
-        Ok(Upload { id: upload_id(client), lines: Default::default(), rules, sender, review, rejected: None })
+        Ok(Upload {
+            id: upload_id(client),
+            is_table: Arc::default(),
+            rows: RowCounter::default(),
+            may_count_twice: false,
+            lines: Default::default(),
+            rules,
+            sender,
+            review,
+            rejected: None,
+        })
     }
 
-    /// Judges an event, and returns whether to write it. A rejected event is written, so that it is kept for audit.
-    /// The wrapper of a list is not, because the stores would count it.
-    pub fn admit(&mut self, number: u64, line: &[u8]) -> bool {
+    /// Judges the event in `line`, and returns its record with the headers of the upload. A rejected event is written,
+    /// so that it is kept for audit. The wrapper of a list is not, because the stores would count it.
+    pub fn admit(&mut self, number: u64, mut record: Record, line: &[u8]) -> Option<Record> {
         let rules = &self.rules.active;
         let text = String::from_utf8_lossy(line);
-        let (_, stored) = rules.with_owner(&text, &self.sender, rules.identify(&text, 0));
+        let is_row = self.is_table() && rules.tells_rows_apart();
+        let found = if is_row { rules.identify_row(&text, 0) } else { rules.identify(&text, 0) };
+        let (_, mut stored) = rules.with_owner(&text, &self.sender, found);
+        if is_row {
+            let earlier = match &stored {
+                Ok(found) => self.rows.add(found),
+                Err(_) => self.rows.add_rejected(&text),
+            };
+            stored = stored.map(|found| found.after_equal_ones(earlier));
+            record = record.header(ROW, earlier.to_string());
+        } else if rules.tells_rows_apart() {
+            // This tells the record from a row that was uploaded with earlier rules.
+            record = record.header(ROW, "none");
+        }
         let would_count = stored.is_ok();
         let found = stored.and_then(|found| rules.unless_batch(&text, found));
         self.review.add(number, &text, found.as_ref().ok());
-        let Err(rejection) = found else { return true };
-        let (count, _) = self.rejected.get_or_insert_with(|| (0, format!("event {number}: {rejection}")));
-        *count += 1;
-        !would_count || !self.rules.are_known
+        match found {
+            Ok(found) => self.may_count_twice |= self.may_be_stored_otherwise(&found),
+            Err(rejection) => {
+                let (count, _) =
+                    self.rejected.get_or_insert_with(|| (0, format!("event {number}: {rejection}")));
+                *count += 1;
+                if would_count && self.rules.are_known {
+                    return None;
+                }
+            }
+        }
+        Some(self.mark(record, line))
+    }
+
+    /// Whether a row had another identity before version 4 of the rules, and is old enough to have been uploaded then.
+    fn may_be_stored_otherwise(&self, found: &NormalisedEvent) -> bool {
+        let Some(end_ms) = self.rules.earlier_events_end_ms else { return false };
+        let is_old = found.event.time_ms <= end_ms.saturating_add(DATED_AHEAD_MS);
+        is_old && found.row.is_some_and(|row| row.is_identified_by_cells)
+    }
+
+    fn is_table(&self) -> bool {
+        self.is_table.load(Ordering::Acquire)
     }
 
     /// The number of events that are certainly rejected, and the reason of the first.
@@ -61,8 +112,15 @@ impl<'r> Upload<'r> {
     }
 
     /// The doubts about the events so far.
-    pub fn hints(&self, is_table: bool) -> Vec<String> {
-        let mut hints = self.review.hints(is_table);
+    pub fn hints(&self) -> Vec<String> {
+        let mut hints = self.review.hints(self.is_table());
+        if self.may_count_twice {
+            hints.push(
+                "the pipeline has events from before version 4 of the rules; rows that were also uploaded then count \
+                 twice, so delete one of the uploads (DELETE /api/events?upload=ID)"
+                    .to_owned(),
+            );
+        }
         if !self.rules.are_known
             && let Some((count, first)) = &self.rejected
         {
@@ -75,7 +133,7 @@ impl<'r> Upload<'r> {
     }
 
     /// Adds the headers to the record of a line. The pipeline decides whether equal lines are different events.
-    pub fn mark(&mut self, record: Record, line: &[u8]) -> Record {
+    fn mark(&mut self, record: Record, line: &[u8]) -> Record {
         let [recent, older] = &mut self.lines;
         if recent.len() >= REMEMBERED {
             *older = std::mem::take(recent);

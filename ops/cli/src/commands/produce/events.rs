@@ -7,7 +7,7 @@
 use super::lines::{self, Block, Blocks};
 use super::read_ahead::{self, PipeInput};
 use super::records::Destination;
-use crate::pipeline::{ColumnChoice, DateOrder, Rules, Table, splits_exports};
+use crate::pipeline::{ColumnChoice, DateOrder, Rules, Table, UnreadColumn, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -16,6 +16,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_input::{
     CheckedReader, Decimals, DecodingReader, Encoding, OpenedFile, Rows, UnpackError, otlp,
@@ -35,15 +36,16 @@ pub enum Columns {
     Any,
     /// The members of an exported record.
     Records(Destination),
-    /// Those that the rules of the ingest pipeline know, and others as well.
-    Of(Arc<Rules>, ColumnArgs),
+    /// Those that the rules of the ingest pipeline know, and others as well. The flag is set before the first row
+    /// of a table is passed on.
+    Of(Arc<Rules>, ColumnArgs, Arc<AtomicBool>),
 }
 
 impl Columns {
     fn rules(&self) -> Option<&Rules> {
         match self {
             Columns::Any | Columns::Records(_) => None,
-            Columns::Of(rules, _) => Some(rules),
+            Columns::Of(rules, ..) => Some(rules),
         }
     }
 }
@@ -182,6 +184,8 @@ pub struct InputSummary {
     has_ambiguous_amount: bool,
     /// For a table of the ingest pipeline: the columns that were read.
     pub columns: Option<String>,
+    /// The other columns of such a table.
+    pub unread_columns: Vec<UnreadColumn>,
     pub warnings: Vec<String>,
 }
 
@@ -198,7 +202,8 @@ fn read(
     let mut findings = InputSummary::default();
     match first_byte(&mut input)? {
         None => {}
-        Some(b'[' | b'{') if matches!(columns, Columns::Of(_, named) if *named != ColumnArgs::default()) => {
+        Some(b'[' | b'{') if matches!(columns, Columns::Of(_, named, _) if *named != ColumnArgs::default()) =>
+        {
             return Err(io::Error::new(
                 ErrorKind::InvalidData,
                 "columns are named, and the input is not a table",
@@ -230,13 +235,14 @@ fn read(
                 )),
                 false => invalid(why),
             };
-            let Columns::Of(rules, named) = columns else {
+            let Columns::Of(rules, named, is_table) = columns else {
                 let mut rows = Rows::open(input, |_| true).map_err(other_rules)?;
                 while let Some(event) = rows.next_event().map_err(invalid)? {
                     send(one_line(&event))?;
                 }
                 return Ok(findings);
             };
+            is_table.store(true, Ordering::Release);
             let names =
                 [&named.client_column, &named.metric_column, &named.amount_column, &named.time_column]
                     .map(Clone::clone);
@@ -255,6 +261,7 @@ fn read(
                 .map(|(what, name)| name.map_or(format!("no {what}"), |name| format!("{what} {name:?}")));
             findings.columns = Some(used.collect::<Vec<_>>().join(", "));
             findings.has_ambiguous_amount = table.rows().has_ambiguous_amount();
+            findings.unread_columns = table.unread();
             findings.warnings = table.warnings();
         }
     }
@@ -429,7 +436,11 @@ mod tests {
     fn events(text: &str) -> Result<Vec<String>, String> {
         events_of(
             text,
-            &Columns::Of(Arc::new(Rules::compile(RulesConfig::default()).unwrap()), ColumnArgs::default()),
+            &Columns::Of(
+                Arc::new(Rules::compile(RulesConfig::default()).unwrap()),
+                ColumnArgs::default(),
+                Arc::default(),
+            ),
         )
     }
 
@@ -466,7 +477,7 @@ mod tests {
             (false, "id,amount,sizes\na,1.250,\nb,5,\"38,40\"\n", r#"{"id":"a","amount":"1.250"}"#),
         ] {
             let rules = Rules::compile(RulesConfig { decimal_comma, ..RulesConfig::default() }).unwrap();
-            let columns = Columns::Of(Arc::new(rules), ColumnArgs::default());
+            let columns = Columns::Of(Arc::new(rules), ColumnArgs::default(), Arc::default());
             let mut all = Vec::new();
             let mut send = |block: Bytes| {
                 all.extend_from_slice(&block);

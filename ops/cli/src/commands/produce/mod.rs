@@ -198,8 +198,10 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
             lines::read_in_background(input, sender);
         }
         Input::Events | Input::Records => {
-            let columns = match &rules {
-                Some(rules) => Columns::Of(rules.active.clone(), args.columns.clone()),
+            let columns = match rules.as_ref().zip(upload.as_ref()) {
+                Some((rules, upload)) => {
+                    Columns::Of(rules.active.clone(), args.columns.clone(), upload.is_table.clone())
+                }
                 None if kind == Input::Records && !args.keep_going => Columns::Records(destination.clone()),
                 // Only for the pipeline's topic it is known which columns a table may have.
                 None => Columns::Any,
@@ -361,10 +363,8 @@ async fn send_all(
             let mut record = match upload {
                 Some(upload) => {
                     let value = draft.value.clone().unwrap_or_default();
-                    if !upload.admit(number, &value) {
-                        continue;
-                    }
-                    upload.mark(draft.into(), &value)
+                    let Some(record) = upload.admit(number, draft.into(), &value) else { continue };
+                    record
                 }
                 None => Record::from(draft),
             };
@@ -417,7 +417,12 @@ fn summary(
         if let Some(columns) = &findings.columns {
             out.remark(&format!("columns: {columns}"));
         }
-        let hints = [findings.warnings, upload.hints(findings.columns.is_some())].concat();
+        if !findings.unread_columns.is_empty() {
+            let unread: Vec<String> = findings.unread_columns.iter().map(ToString::to_string).collect();
+            out.remark(&format!("not read: {}", unread.join(", ")));
+        }
+        document["unread_columns"] = json!(findings.unread_columns);
+        let hints = [findings.warnings, upload.hints()].concat();
         for hint in &hints {
             out.remark(&format!("warning: {hint}"));
         }
