@@ -70,13 +70,23 @@ impl Options {
     pub fn trusting(authorities: RootCertStore) -> Options {
         Options {
             authorities,
-            proxies: Proxies::from_env(),
+            proxies: proxies_of_environment(),
             head_start: HEAD_START,
             offers_http2: false,
             guard: None,
             dial: Arc::new(connector::dial_tcp),
         }
     }
+}
+
+/// Returns the proxies of `HTTPS_PROXY` and the related variables.
+fn proxies_of_environment() -> Proxies {
+    let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
+    // hyper applies `*` only to names, and not to IP addresses.
+    if exempt.split(',').any(|host| host.trim() == "*") {
+        return Proxies::builder().build();
+    }
+    Proxies::from_env()
 }
 
 /// The reason why a request has no response. It contains neither the URL's path nor a password.

@@ -3,14 +3,22 @@
 use crate::common::{BIN, Dev, assert_says, free_ports};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::fs::Permissions;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 /// Runs a command for node 7 in `directory`, with only these variables. Returns the exit code and standard error.
 fn run(directory: &Path, line: &str, env: &[(&str, &str)]) -> (Option<i32>, String) {
+    let output = command(directory, line).envs(env.iter().copied()).output().expect("it runs");
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+fn command(directory: &Path, line: &str) -> Command {
     let port = free_ports(3);
     let mut command = Command::new(BIN);
     command.current_dir(directory).args(line.split_whitespace()).env_clear();
@@ -19,8 +27,7 @@ fn run(directory: &Path, line: &str, env: &[(&str, &str)]) -> (Option<i32>, Stri
     for (listener, port) in ["PEER", "GRPC", "HTTP"].into_iter().zip(port..) {
         command.env(format!("STRANDLINE_LISTEN_{listener}"), format!("127.0.0.1:{port}"));
     }
-    let output = command.envs(env.iter().copied()).output().expect("it runs");
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    command
 }
 
 const TOKENS: &str = "--sasl-oauthbearer-expected-issuer=i --sasl-oauthbearer-expected-audience=a \
@@ -30,21 +37,79 @@ const BUCKET: &str = "--remote-log-location=s3://b --remote-log-endpoint=http://
 #[test]
 fn the_check_refuses_what_serve_refuses_with_the_same_words() {
     let directory = crate::common::tempdir().unwrap();
-    let archive =
-        "[ingest.archive]\nlocation = 's3://b'\nendpoint = 'http://127.0.0.1:0'\ncredentials = 'environment'";
-    std::fs::write(directory.path().join("ingest.toml"), archive).unwrap();
     for (flags, says) in [
         ("--otlp-endpoint=http://[", "otlp.endpoint"),
-        ("--otlp-endpoint=https://127.0.0.1:0", "ca-certificates"),
         ("--log-level=a=b=c", "log.level"),
-        (&format!("{BUCKET} --remote-log-credentials=environment"), "AWS_ACCESS_KEY_ID"),
-        ("--ingest-config=ingest.toml", "AWS_ACCESS_KEY_ID"),
+        (
+            "--tls-listeners=grpc --tls-certificate-file=/dev/null --tls-key-file=/dev/null --tls-ca-file=/dev/null",
+            "/dev/null",
+        ),
     ] {
         let env = [("SSL_CERT_FILE", "/dev/null")];
         let (code, checked) = run(directory.path(), &format!("config check {flags}"), &env);
         assert_eq!(code, Some(2), "{flags}: {checked}");
         assert_says(&checked, &[says]);
         assert_says(&run(directory.path(), &format!("serve {flags}"), &env).1, &[&checked]);
+    }
+}
+
+#[test]
+fn variables_and_authorities_that_only_the_service_may_have_are_warnings() {
+    let directory = crate::common::tempdir().unwrap();
+    let archive =
+        "[ingest.archive]\nlocation = 's3://b'\nendpoint = 'http://127.0.0.1:0'\ncredentials = 'environment'";
+    std::fs::write(directory.path().join("ingest.toml"), archive).unwrap();
+    for (flags, says) in [
+        ("--otlp-endpoint=https://127.0.0.1:0", "ca-certificates"),
+        (&format!("{BUCKET} --remote-log-credentials=environment"), "AWS_ACCESS_KEY_ID"),
+        ("--ingest-config=ingest.toml", "AWS_ACCESS_KEY_ID"),
+    ] {
+        let env = [("SSL_CERT_FILE", "/dev/null")];
+        let (code, checked) = run(directory.path(), &format!("config check {flags}"), &env);
+        assert_eq!(code, Some(0), "{flags}: {checked}");
+        assert_says(&checked, &["warning: ", says]);
+        let (code, served) = run(directory.path(), &format!("serve {flags}"), &env);
+        assert_eq!(code, Some(2), "{flags}: {served}");
+        assert_says(&served, &[says]);
+    }
+}
+
+#[test]
+fn files_that_only_the_service_may_read_are_warnings() {
+    const NOBODY: u32 = 65_534;
+    let directory = crate::common::tempdir().unwrap();
+    let secret = directory.path().join("secret");
+    std::fs::write(&secret, "not valid").unwrap();
+    std::fs::set_permissions(&secret, Permissions::from_mode(0o000)).unwrap();
+    for flags in [
+        "--ingest-config=secret",
+        "--tls-listeners=grpc --tls-certificate-file=secret --tls-key-file=secret --tls-ca-file=secret",
+    ] {
+        let mut command = command(directory.path(), &format!("config check {flags}"));
+        // Root reads every file.
+        if std::fs::read(&secret).is_ok() {
+            std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
+            command.uid(NOBODY);
+        }
+        let output = command.output().expect("it runs");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{flags}: {errors}");
+        assert_says(&errors, &["warning: ", "secret", "Permission denied"]);
+    }
+}
+
+#[test]
+fn no_proxy_with_a_star_covers_ip_addresses() {
+    let directory = crate::common::tempdir().unwrap();
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(directory.path().join("ca.pem"), made.cert.pem()).unwrap();
+    let proxy = format!("127.0.0.1:{}", free_ports(1));
+    let line = format!("config check {TOKENS}=https://127.0.0.1:{}/keys", free_ports(1));
+    for (exempt, uses_proxy) in [("other.test", true), ("*", false), ("other.test, *", false)] {
+        let env = [("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", exempt), ("SSL_CERT_FILE", "ca.pem")];
+        let (_, errors) = run(directory.path(), &line, &env);
+        assert_says(&errors, &["cannot read the keys"]);
+        assert_eq!(errors.contains("through the proxy"), uses_proxy, "{exempt}: {errors}");
     }
 }
 

@@ -35,6 +35,10 @@ pub fn ingest_config(config: &NodeConfig, _: &Path) -> Result<IngestConfig, Fail
     }
 }
 
+pub fn archive_depends_on_caller(_: &IngestConfig) -> bool {
+    false
+}
+
 pub async fn check_store(_: &IngestConfig) -> Result<Option<String>, Failure> {
     Ok(None)
 }

@@ -5,7 +5,7 @@ mod check;
 mod earlier_events;
 mod upload;
 
-pub use check::check_store;
+pub use check::{archive_depends_on_caller, check_store};
 pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, DateOrder, Rules, UnreadColumn};
 pub use strandline_ingest::record::EVENTS;
 pub use strandline_ingest::{IngestConfig, METRICS};

@@ -7,15 +7,18 @@ use crate::limits::Budgets;
 use crate::node_flags::NodeConfigArgs;
 use crate::otlp::Traces;
 use crate::output::Output;
-use crate::pipeline::{check_store, ingest_config};
+use crate::pipeline::{archive_depends_on_caller, check_store, ingest_config};
 use crate::table::table;
 use crate::{https, logging};
 use rustix::fs::{Access, access};
 use serde_json::json;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use strandline_node::config::{KEYS, Key, NodeConfig, without_secrets};
 use strandline_node::env::{Env, RealEnv};
+use strandline_node::public_authorities;
 
 pub fn run(args: &NodeConfigArgs, out: Output) -> Result<(), Failure> {
     let mut loaded = args.load()?;
@@ -41,20 +44,40 @@ pub fn run(args: &NodeConfigArgs, out: Output) -> Result<(), Failure> {
     })
 }
 
-/// Builds the parts of a node's process, and runs none of them. Returns the warnings.
+/// Builds the parts of a node's process, and runs none of them. Returns the warnings. A step that fails for lack of a
+/// variable, a permission or a CA is a warning, because the node's service may have it.
 async fn rehearse_start(config: NodeConfig) -> Result<Vec<String>, Failure> {
     let env: Arc<dyn Env> = Arc::new(RealEnv::new());
-    let config = config.with_host_name(&env.host());
-    Traces::start(&config, String::new())?;
+    let mut config = config.with_host_name(&env.host());
+    let mut warnings = Vec::new();
+    if config.otlp_endpoint.starts_with("https://")
+        && let Err(why) = public_authorities(&*env, config.tls_ca_file.as_deref())
+    {
+        warnings.push(format!("otlp.endpoint could not be checked: {why}"));
+    } else {
+        Traces::start(&config, String::new())?;
+    }
     logging::filter("log.level", &config.log_level)?;
+    if config.ingest_config != "none"
+        && let Err(error) = File::open(&config.ingest_config)
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        warnings.push(format!("ingest.config {} could not be checked: {error}", config.ingest_config));
+        config.ingest_config = "none".to_owned();
+    }
     let ingest = ingest_config(&config, &config.data_dir)?;
-    let mut warnings = strandline_node::check(&config, &env).await?;
+    warnings.extend(strandline_node::check(&config, &env).await?);
     warnings.extend(unwritable(&config.data_dir));
     warnings.extend(check_store(&ingest).await?);
     if config.advertised_http().is_some() {
         let gateway = gateway_config(&config);
         let client = client_with(&gateway, https::client_of_own_node(&config, &Arc::default()))?;
-        extensions(&config, &gateway, ingest, &client, |_| false)?;
+        let depends_on_caller = archive_depends_on_caller(&ingest);
+        match extensions(&config, &gateway, ingest, &client, |_| false) {
+            Ok(_) => {}
+            Err(failure) if depends_on_caller => warnings.push(failure.message),
+            Err(failure) => return Err(failure),
+        }
     }
     Ok(warnings)
 }

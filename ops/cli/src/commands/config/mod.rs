@@ -78,7 +78,8 @@ Examples:
     /// Show the configuration that a node would use and where each value comes from
     ///
     /// Tries the steps of a start that change nothing, and contacts the ingest database and the identity provider. Obstacles
-    /// that may be gone by the start, such as a port in use or an unreachable server, are warnings.
+    /// that may be gone by the start, such as a port in use or an unreachable server, are warnings. So are variables
+    /// and permissions that the caller lacks, because the node's service may have them.
     #[command(after_help = "Example:\n    strandline config check --config node.toml --log-level debug")]
     Check(Box<NodeConfigArgs>),
     Import(import::ImportArgs),
