@@ -7,7 +7,7 @@
 use crate::backoff::Backoff;
 use crate::connection::{Channel, Connection, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::inner::{Inner, METADATA_TIMEOUT};
+use crate::inner::{Inner, METADATA_TIMEOUT, call_in_task};
 use crate::resolve::TopicRequirements;
 use crate::types::{TopicId, millis};
 use futures::future::BoxFuture;
@@ -124,7 +124,7 @@ fn attempt<'a>(
     Box::pin(async move {
         let outcome = tokio::select! {
             biased;
-            outcome = tokio::time::timeout(timeout, call) => outcome,
+            outcome = tokio::time::timeout(timeout, call_in_task(call)) => outcome,
             error = inner.until_given_up(address) => return Err(error),
         };
         inner.observe(address, outcome.as_ref().ok());

@@ -158,6 +158,11 @@ impl Inner {
         self.metadata.lock().route(topic, partition)
     }
 
+    /// Returns the address of a partition's leader, as far as it is known.
+    pub(crate) fn leader_address(&self, topic: &str, partition: i32) -> Option<Arc<str>> {
+        self.broker_address(self.route(topic, partition)?.broker)
+    }
+
     /// Returns a receiver that is notified of changes of the metadata cache.
     pub(crate) fn metadata_version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
@@ -226,9 +231,7 @@ impl Inner {
 
     /// [Doubts](Self::doubt) the leader of a partition.
     pub(crate) fn doubt_leader(&self, topic: &str, partition: i32) {
-        if let Some(address) =
-            self.route(topic, partition).and_then(|route| self.broker_address(route.broker))
-        {
+        if let Some(address) = self.leader_address(topic, partition) {
             self.doubt(&address);
         }
     }
@@ -313,7 +316,9 @@ impl Inner {
     ) -> Result<v1::MetadataResponse> {
         let mut wire = self.wire(address)?;
         let timeout = timeout.min(self.options.request_timeout);
-        let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
+        let request = request.clone();
+        let call = call_in_task(async move { wire.metadata(request).await });
+        let outcome = tokio::time::timeout(timeout, call).await;
         self.observe(address, outcome.as_ref().ok());
         match outcome {
             Ok(Ok(response)) => Ok(response.into_inner()),
@@ -427,6 +432,17 @@ pub(crate) async fn run_in_task<T: Send + 'static>(
     result.await.ok()
 }
 
+/// Makes a call to a broker [in a task](run_in_task). A response that nobody reads would use up the flow-control window
+/// of the connection, which all callers share.
+pub(crate) async fn call_in_task<T: Send + 'static>(
+    call: impl Future<Output = Result<T, tonic::Status>> + Send + 'static,
+) -> Result<T, tonic::Status> {
+    match run_in_task(call).await {
+        Some(result) => result,
+        None => Err(tonic::Status::cancelled("the task that made the call has ended")),
+    }
+}
+
 /// A background task that is aborted when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Task(tokio::task::JoinHandle<()>);
@@ -510,6 +526,38 @@ mod tests {
             assert_eq!(read(&client).await.unwrap(), 1);
             assert_eq!(parked.await.unwrap().partitions.len(), 1);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancelled_lookup_delays_no_caller_that_waits_behind_it() {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[1]);
+        broker.inject("metadata", Fault::Wait(Arc::new(Notify::new())));
+        let client = client.build().unwrap();
+        let begun = Instant::now();
+        let cancelled = tokio::time::timeout(Duration::from_millis(20), client.topic("t"));
+        let (cancelled, records) = tokio::join!(cancelled, read(&client));
+        assert!(cancelled.is_err());
+        assert_eq!(records.unwrap(), 1);
+        assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_is_not_polled_takes_its_response_off_the_connection() {
+        let (_broker, _server, client) = Broker::start();
+        let client = client.build().unwrap();
+        let (received, has_received) = tokio::sync::oneshot::channel();
+        let timeout = Duration::from_secs(5);
+        let mut parked = Box::pin(client.inner.call_once("broker-1:7070", timeout, |mut wire| {
+            Box::pin(async move {
+                let response = wire.list_offsets(super::v1::ListOffsetsRequest::default()).await;
+                received.send(()).unwrap();
+                response
+            })
+        }));
+        assert!(futures::FutureExt::now_or_never(&mut parked).is_none());
+        tokio::time::timeout(timeout, has_received).await.unwrap().unwrap();
+        parked.await.unwrap();
     }
 
     #[test]

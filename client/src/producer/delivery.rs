@@ -1,6 +1,11 @@
 //! Results of sends. All records of a batch share one [`BatchDelivery`], which is settled once. A handle
 //! consists of that and an index, so a record needs neither its own channel nor its own allocation.
+//!
+//! A batch also counts the records that have no handle in the program's hands. If it fails, it passes them to the
+//! producer's [open results](super::open_results), and so does each handle that is dropped unread afterwards.
 
+use super::open_results::{BatchKey, OpenResults};
+use super::shared::SharedState;
 use crate::error::{Error, Result};
 use crate::types::Delivery;
 use parking_lot::Mutex;
@@ -8,7 +13,13 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
+
+/// The parts of [`BatchDelivery::tally`]. They share a word, so that a change either precedes the failure or sees it.
+const ONE_DROPPED: u64 = 1;
+const ONE_IN_SINK: u64 = 1 << 32;
+const FAILED: u64 = 1 << 63;
 
 impl fmt::Debug for BatchDelivery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,10 +46,21 @@ enum State {
     Settled(Result<BatchReceipt>),
 }
 
+/// The place of a failed batch in the open results of its producer.
+struct Listing {
+    shared: Arc<SharedState>,
+    key: BatchKey,
+    error: Error,
+}
+
 pub(crate) struct BatchDelivery {
     topic: Arc<str>,
     partition: i32,
     state: Mutex<State>,
+    /// The numbers of handles that were dropped unread and that are in sinks, and whether the batch has a listing.
+    tally: AtomicU64,
+    /// Locked before the open results.
+    listing: Mutex<Option<Box<Listing>>>,
     /// The spans that end when the batch is settled, each with the index of its record. Locked after `state`.
     #[cfg(feature = "opentelemetry")]
     spans: Mutex<Vec<(u32, tracing::Span)>>,
@@ -62,9 +84,36 @@ impl BatchDelivery {
             topic,
             partition,
             state: Mutex::new(State::Pending(Vec::new())),
+            tally: AtomicU64::new(0),
+            listing: Mutex::new(None),
             #[cfg(feature = "opentelemetry")]
             spans: Mutex::default(),
         })
+    }
+
+    /// Enters the failure of this batch into the open results of a producer. Call it before [`settle`](Self::settle).
+    pub(super) fn list_failure(&self, shared: &Arc<SharedState>, error: &Error) {
+        let mut listing = self.listing.lock();
+        let tally = self.tally.fetch_or(FAILED, Ordering::AcqRel);
+        let mut results = shared.open_results.lock();
+        let key = results.new_key();
+        results.add_dropped(tally % ONE_IN_SINK, error);
+        results.add_in_sink(key, tally / ONE_IN_SINK, error);
+        *listing = Some(Box::new(Listing { shared: shared.clone(), key, error: error.clone() }));
+    }
+
+    /// Runs `update` if the batch has a listing.
+    #[cold]
+    fn update_listing(&self, update: impl FnOnce(&mut OpenResults, &Listing)) {
+        let listing = self.listing.lock();
+        let Some(listing) = listing.as_deref() else { return };
+        let mut results = listing.shared.open_results.lock();
+        update(&mut results, listing);
+        let must_log = results.has_unlogged();
+        drop(results);
+        if must_log {
+            listing.shared.signal();
+        }
     }
 
     /// Sets the result for all records of the batch.
@@ -98,17 +147,39 @@ impl BatchDelivery {
 /// A future that resolves to the [`Delivery`] of one record, or to the reason why it was not acknowledged.
 /// Returned by [`Producer::send`](crate::Producer::send).
 ///
-/// The record is sent whether or not this is awaited; dropping the handle does not cancel it.
+/// The record is sent whether or not this is awaited; dropping the handle does not cancel it. If the handle is dropped
+/// before it has returned a failure, [`flush_checked`](crate::Producer::flush_checked) and
+/// [`close`](crate::Producer::close) report that failure.
 #[must_use = "await it to learn whether the record was written, or drop it on purpose with drop()"]
 pub struct DeliveryHandle {
     batch: Arc<BatchDelivery>,
     index: u32,
     timestamp_ms: i64,
+    /// Whether the result was returned.
+    is_read: AtomicBool,
+    is_in_sink: bool,
 }
 
 impl DeliveryHandle {
     pub(crate) fn new(batch: Arc<BatchDelivery>, index: u32, timestamp_ms: i64) -> Self {
-        DeliveryHandle { batch, index, timestamp_ms }
+        DeliveryHandle { batch, index, timestamp_ms, is_read: AtomicBool::new(false), is_in_sink: false }
+    }
+
+    /// Returns a handle for a record that has failed before it had a batch.
+    pub(super) fn failed(shared: &Arc<SharedState>, error: Error) -> Self {
+        let batch = BatchDelivery::new("".into(), -1);
+        batch.list_failure(shared, &error);
+        batch.settle(Err(error));
+        DeliveryHandle::new(batch, 0, 0)
+    }
+
+    /// Notes that a sink keeps this unread handle, so that the program cannot read it.
+    pub(super) fn for_sink(mut self) -> Self {
+        self.is_in_sink = true;
+        if self.batch.tally.fetch_add(ONE_IN_SINK, Ordering::AcqRel) & FAILED != 0 {
+            self.batch.update_listing(|results, listing| results.add_in_sink(listing.key, 1, &listing.error));
+        }
+        self
     }
 
     /// Keeps the span of the record open until it is settled, also if this handle is dropped.
@@ -137,6 +208,14 @@ impl DeliveryHandle {
     }
 
     fn delivery(&self, result: &Result<BatchReceipt>) -> Result<Delivery> {
+        // The callers hold the lock of the batch's state.
+        let was_read = self.is_read.load(Ordering::Relaxed);
+        self.is_read.store(true, Ordering::Relaxed);
+        if result.is_err() && self.is_in_sink && !was_read {
+            self.batch.update_listing(|results, listing| {
+                results.remove_from_sink(listing.key);
+            });
+        }
         let receipt = result.as_ref().map_err(Error::clone)?;
         #[allow(deprecated)]
         Ok(Delivery {
@@ -147,6 +226,24 @@ impl DeliveryHandle {
             duplicate: receipt.retry_deduplicated,
             repeated: receipt.key_duplicate(self.index).is_some(),
         })
+    }
+}
+
+impl Drop for DeliveryHandle {
+    #[inline]
+    fn drop(&mut self) {
+        if *self.is_read.get_mut() {
+            return;
+        }
+        let tally = &self.batch.tally;
+        if self.is_in_sink {
+            if tally.fetch_sub(ONE_IN_SINK - ONE_DROPPED, Ordering::AcqRel) & FAILED != 0 {
+                self.batch
+                    .update_listing(|results, listing| results.drop_from_sink(listing.key, &listing.error));
+            }
+        } else if tally.fetch_add(ONE_DROPPED, Ordering::AcqRel) & FAILED != 0 {
+            self.batch.update_listing(|results, listing| results.add_dropped(1, &listing.error));
+        }
     }
 }
 

@@ -2,12 +2,15 @@
 //!
 //! `send` encodes a record into the open batch of its partition ([`accumulator`]) and returns a handle for
 //! the result ([`delivery`]). One background task ([`sender`]) takes due batches, numbers them ([`window`]),
-//! combines those for the same broker into one request, and settles them as responses arrive.
+//! combines those for the same broker into one request, and settles them as responses arrive. A failure stays in
+//! [`open_results`] until the program has learned it.
 
 mod accumulator;
 mod call;
 mod delivery;
 mod exchange;
+mod memory;
+mod open_results;
 mod partitioner;
 mod send;
 mod sender;
@@ -386,7 +389,7 @@ impl Producer {
     /// Returns the counters of this producer and its clones.
     pub fn statistics(&self) -> ProducerStatistics {
         let shared = &self.inner.shared;
-        let buffered_bytes = self.inner.buffer_bytes - shared.memory.available_permits();
+        let buffered_bytes = self.inner.buffer_bytes - shared.memory.free_bytes();
         ProducerStatistics { buffered_bytes, ..*shared.statistics.lock() }
     }
 
@@ -408,15 +411,18 @@ impl Producer {
         self.inner.shared.flush().await
     }
 
-    /// Like [`flush`](Self::flush), and fails if a record has failed after its handle was dropped. Call this before you
-    /// commit the offsets of the records that you have passed on.
+    /// Like [`flush`](Self::flush), and fails if a record has failed whose handle was dropped unread, before or after the
+    /// failure, or whose [`sink`](Self::sink) has not returned the failure. Call this before you commit the offsets of
+    /// the records that you have passed on. A handle that you still have reports its own failure, so read or drop it
+    /// first. In a transaction, [`Transaction::commit`] reports the failures.
     ///
     /// # Errors
     /// Returns the first error of such records since the last call on any clone of this producer, with their number.
-    /// Tasks that each need the results of their own records use handles or a [`sink`](Self::sink).
+    /// Tasks that each need the results of their own records use handles or a sink. A cancelled call leaves the failures
+    /// to the next one.
     pub async fn flush_checked(&self) -> Result<()> {
         self.flush().await?;
-        self.inner.shared.take_unchecked_failures()
+        self.inner.shared.open_results.lock().check_new()
     }
 
     /// Stops accepting records, waits until all earlier ones are settled, and ends the background task. This
@@ -428,18 +434,18 @@ impl Producer {
     /// custom [`connector`](crate::ClientBuilder::connector) the program does not wait, and only reports.
     ///
     /// # Errors
-    /// If records have failed after their handles were dropped, returns the error of the first one, with their number.
+    /// If records have failed whose handles were dropped unread, or whose sinks have not returned the failure, returns
+    /// the error of the first one, with their number. A handle that you still have reports its own failure.
     /// Returns [`ErrorKind::Closed`] if the background task has ended already.
     pub async fn close(self) -> Result<()> {
-        {
-            let _no_send_between = self.inner.shared.accumulator.lock();
-            self.inner.shared.closing.store(true, Ordering::Release);
-        }
+        let stop = StopAccepting(&self.inner.shared);
+        self.inner.shared.wait_for_background_sends().await;
+        drop(stop);
         if let Some(transactional) = &self.inner.transactional {
             transactional.finish().await;
         }
         self.flush().await?;
-        self.inner.shared.unseen_failures()
+        self.inner.shared.open_results.lock().check_all()
     }
 
     /// Like [`close`](Self::close), but gives up the records that are not settled within `limit`. Their
@@ -470,5 +476,16 @@ impl Producer {
     }
 }
 
+/// Closes a producer when it is dropped, so that a cancelled `close` does so too.
+struct StopAccepting<'a>(&'a SharedState);
+
+impl Drop for StopAccepting<'_> {
+    fn drop(&mut self) {
+        self.0.stop_accepting();
+    }
+}
+
+#[cfg(test)]
+mod careless_tests;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! The ways to add a record to a batch. The usual case neither waits nor allocates.
 
 use super::accumulator::AppendResult;
-use super::shared::MemoryWaiter;
+use super::memory::Reservation;
 use super::{DeliveryHandle, Producer};
 use crate::deadline;
 use crate::error::{Error, ErrorKind, Result};
@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 /// Maximum number of [`Lookups`].
@@ -120,7 +119,7 @@ impl Producer {
         #[cfg(feature = "opentelemetry")]
         if let Some(traced) = self.trace(&record) {
             let added = self.try_append(record.headers(traced.headers()));
-            traced.finish(&added);
+            traced.finish(&self.inner.client.inner, &added);
             return added;
         }
         self.try_append(record)
@@ -167,7 +166,7 @@ impl Producer {
         let handles = self.append_together(&with_context)?;
         for (traced, handle) in traces.into_iter().zip(&handles) {
             if let Some(traced) = traced {
-                traced.keep_open(handle);
+                traced.keep_open(&self.inner.client.inner, handle);
             }
         }
         Some(handles)
@@ -179,7 +178,7 @@ impl Producer {
         if weight > MAX_DECOMPRESSED_BYTES {
             return None;
         }
-        let memory = shared.memory.try_acquire_many(weight as u32).ok()?;
+        let memory = shared.memory.try_reserve(weight)?;
         let wall_ms = self.inner.client.now_ms();
         let mut accumulator = shared.accumulator.lock();
         if shared.closing.load(Ordering::Acquire) || !accumulator.fits_together(records) {
@@ -187,8 +186,7 @@ impl Producer {
         }
         let (handles, wake) = accumulator.append_together(records, wall_ms, Instant::now());
         drop(accumulator);
-        // The memory is released when the batches are settled.
-        memory.forget();
+        memory.keep();
         if wake {
             shared.signal();
         }
@@ -231,7 +229,7 @@ impl Producer {
                 Ok(Attempt::BufferFull | Attempt::NeedsLookup) => self.wait_and_append(record).await,
                 Err(error) => Err(error),
             };
-            traced.finish(&added);
+            traced.finish(&self.inner.client.inner, &added);
             return added;
         }
         if let Attempt::Appended(handle) = self.attempt(&record)? {
@@ -256,12 +254,11 @@ impl Producer {
         if shared.closing.load(Ordering::Acquire) {
             return Err(Error::closed("producer"));
         }
-        let Ok(memory) = shared.memory.try_acquire_many(weight as u32) else {
+        let Some(memory) = shared.memory.try_reserve(weight) else {
             return Ok(Attempt::BufferFull);
         };
         let Some(handle) = self.encode(record, None)? else { return Ok(Attempt::NeedsLookup) };
-        // The memory is released when the batch is settled.
-        memory.forget();
+        memory.keep();
         Ok(Attempt::Appended(handle))
     }
 
@@ -292,12 +289,14 @@ impl Producer {
         Box::pin(async move {
             let start = Instant::now();
             let end = start + self.inner.delivery_timeout;
-            let memory = self.reserve(record.weight() as u32, end).await?;
             loop {
+                let memory = self.reserve(record.weight(), end).await?;
                 if let Some(handle) = self.encode(&record, Some(start))? {
-                    memory.forget();
+                    memory.keep();
                     return Ok(handle);
                 }
+                // The caller may stop polling during the lookup.
+                drop(memory);
                 let lookup = self.inner.client.inner.resolve(record.topic, self.requirements(&record));
                 let topic = deadline::instead(end, lookup).await?;
                 self.put_topic(&topic);
@@ -305,14 +304,13 @@ impl Producer {
         })
     }
 
-    async fn reserve(&self, bytes: u32, end: Instant) -> Result<SemaphorePermit<'_>> {
+    async fn reserve(&self, bytes: usize, end: Instant) -> Result<Reservation<'_>> {
         let shared = &self.inner.shared;
-        if let Ok(memory) = shared.memory.try_acquire_many(bytes) {
+        if let Some(memory) = shared.memory.try_reserve(bytes) {
             return Ok(memory);
         }
-        let _waiter = MemoryWaiter::new(shared);
-        match tokio::time::timeout_at(end, shared.memory.acquire_many(bytes)).await {
-            Ok(memory) => memory.map_err(|_| Error::closed("producer")),
+        match tokio::time::timeout_at(end, shared.memory.reserve(bytes, || shared.signal())).await {
+            Ok(memory) => memory.ok_or_else(|| Error::closed("producer")),
             Err(_) => Err(Error::timed_out(format!(
                 "the producer's buffer of {} bytes stayed full for {:?}: the cluster acknowledges too slowly, or not \
                  at all",

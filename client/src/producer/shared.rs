@@ -1,12 +1,16 @@
 //! State that `send` shares with the producer's background task.
 
 use super::accumulator::Accumulator;
+use super::delivery::DeliveryHandle;
+use super::memory::Memory;
+use super::open_results::OpenResults;
 use crate::error::{Error, Result};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use tokio::sync::{Notify, Semaphore};
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
 
 /// Counters of a producer since it was built. Returned by [`Producer::statistics`](super::Producer::statistics).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,50 +32,33 @@ pub struct ProducerStatistics {
 
 pub(crate) struct SharedState {
     pub(super) accumulator: Mutex<Accumulator>,
-    /// One permit for each byte of `buffer_bytes`.
-    pub(super) memory: Semaphore,
-    /// Number of sends that wait for memory. While there are any, batches are sent without lingering.
-    pub(super) memory_waiters: AtomicUsize,
+    pub(super) memory: Memory,
     /// Whether the sender was woken and has not looked yet. This makes further signals cheap.
     pub(super) signalled: AtomicBool,
     pub(super) sender: AtomicWaker,
-    /// Notified when batches were settled, for callers of `flush`.
+    /// Notified when batches were settled or a background send has ended, for callers of `flush`.
     pub(super) settled: Notify,
     pub(super) closing: AtomicBool,
     /// Whether unsettled batches should be given up.
     pub(super) abandoned: AtomicBool,
     pub(super) ended: AtomicBool,
     pub(super) statistics: Mutex<ProducerStatistics>,
-    /// The records that failed without a handle.
-    unseen: Mutex<Failures>,
-    /// Those of them that `flush_checked` has not reported yet.
-    unchecked: Mutex<Failures>,
+    pub(super) open_results: Mutex<OpenResults>,
+    background_sends: Mutex<BackgroundSends>,
 }
 
-/// A number of records that have failed, and the first of their errors.
+/// The records that sinks have accepted, and that still wait for a lookup or for memory.
 #[derive(Default)]
-struct Failures(Option<(u64, Error)>);
-
-impl Failures {
-    fn add(&mut self, records: u64, error: &Error) {
-        let (before, first) = self.0.take().unwrap_or_else(|| (0, error.clone()));
-        let first = if error.may_have_happened() { first.with_possible_effect() } else { first };
-        self.0 = Some((before + records, first));
-    }
-
-    fn check(&self) -> Result<()> {
-        let Some((records, first)) = self.0.clone() else { return Ok(()) };
-        Err(first
-            .context(format_args!("{records} of the records whose handles were dropped failed; first error")))
-    }
+struct BackgroundSends {
+    next_number: u64,
+    running: BTreeSet<u64>,
 }
 
 impl SharedState {
     pub(super) fn new(accumulator: Accumulator, buffer_bytes: usize) -> Arc<Self> {
         Arc::new(SharedState {
             accumulator: Mutex::new(accumulator),
-            memory: Semaphore::new(buffer_bytes),
-            memory_waiters: AtomicUsize::new(0),
+            memory: Memory::new(buffer_bytes),
             signalled: AtomicBool::new(true),
             sender: AtomicWaker::new(),
             settled: Notify::new(),
@@ -79,13 +66,14 @@ impl SharedState {
             abandoned: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             statistics: Mutex::default(),
-            unseen: Mutex::default(),
-            unchecked: Mutex::default(),
+            open_results: Mutex::default(),
+            background_sends: Mutex::default(),
         })
     }
 
     /// Sends all open batches and waits until every record sent before is settled.
     pub(super) async fn flush(&self) -> Result<()> {
+        self.wait_for_background_sends().await;
         let below = self.accumulator.lock().flush();
         self.signal();
         loop {
@@ -102,20 +90,26 @@ impl SharedState {
         }
     }
 
-    /// Counts records that failed without a handle.
-    pub(super) fn count_unseen(&self, records: u64, error: &Error) {
-        self.unseen.lock().add(records, error);
-        self.unchecked.lock().add(records, error);
+    /// Waits until each record that a sink has accepted before is in a batch or has failed.
+    pub(super) async fn wait_for_background_sends(&self) {
+        let below = self.background_sends.lock().next_number;
+        loop {
+            let ended = self.settled.notified();
+            tokio::pin!(ended);
+            ended.as_mut().enable();
+            if self.background_sends.lock().running.first().is_none_or(|first| *first >= below) {
+                return;
+            }
+            ended.await;
+        }
     }
 
-    /// Returns an error if any record has failed without a handle.
-    pub(super) fn unseen_failures(&self) -> Result<()> {
-        self.unseen.lock().check()
-    }
-
-    /// Returns an error if a record has failed without a handle since the last call.
-    pub(super) fn take_unchecked_failures(&self) -> Result<()> {
-        std::mem::take(&mut *self.unchecked.lock()).check()
+    /// Refuses all further records.
+    pub(super) fn stop_accepting(&self) {
+        let no_send_between = self.accumulator.lock();
+        self.closing.store(true, Ordering::Release);
+        drop(no_send_between);
+        self.signal();
     }
 
     pub(super) fn signal(&self) {
@@ -125,19 +119,36 @@ impl SharedState {
     }
 }
 
-/// Counts a send as waiting for memory until it is dropped.
-pub(super) struct MemoryWaiter<'a>(&'a SharedState);
+/// Keeps flushes waiting for a record that is in no batch yet, until it is dropped.
+pub(super) struct BackgroundSend {
+    shared: Arc<SharedState>,
+    number: u64,
+    has_result: bool,
+}
 
-impl<'a> MemoryWaiter<'a> {
-    pub(super) fn new(shared: &'a SharedState) -> Self {
-        shared.memory_waiters.fetch_add(1, Ordering::AcqRel);
-        shared.signal();
-        MemoryWaiter(shared)
+impl BackgroundSend {
+    pub(super) fn begin(shared: &Arc<SharedState>) -> Self {
+        let mut sends = shared.background_sends.lock();
+        let number = sends.next_number;
+        sends.next_number += 1;
+        sends.running.insert(number);
+        BackgroundSend { shared: shared.clone(), number, has_result: false }
+    }
+
+    /// Returns the sink's handle for the record, which also carries a failure of the send itself.
+    pub(super) fn end(mut self, sent: Result<DeliveryHandle>) -> DeliveryHandle {
+        self.has_result = true;
+        sent.unwrap_or_else(|error| DeliveryHandle::failed(&self.shared, error)).for_sink()
     }
 }
 
-impl Drop for MemoryWaiter<'_> {
+impl Drop for BackgroundSend {
     fn drop(&mut self) {
-        self.0.memory_waiters.fetch_sub(1, Ordering::AcqRel);
+        if !self.has_result {
+            // The runtime has ended.
+            self.shared.open_results.lock().add_dropped(1, &Error::closed("producer"));
+        }
+        self.shared.background_sends.lock().running.remove(&self.number);
+        self.shared.settled.notify_waiters();
     }
 }

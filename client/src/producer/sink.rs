@@ -1,5 +1,6 @@
 //! A producer as a [`Sink`].
 
+use super::shared::BackgroundSend;
 use super::{DeliveryHandle, Producer};
 use crate::error::{Error, Result};
 use crate::types::Record;
@@ -19,8 +20,8 @@ const UNSETTLED_MAX: usize = 1 << 20;
 ///
 /// `flush` and `close` return when all records of this sink are acknowledged. They leave the producer open. `send`
 /// flushes after each record, so use `feed`, `send_all` or `forward` for many. After an error, the sink can go on with
-/// the next record; later records may have been written already. Flush or close a sink before you drop it, or its last
-/// record may not be sent.
+/// the next record; later records may have been written already. [`Producer::flush_checked`] and [`Producer::close`]
+/// wait for the records of a sink too, and report the failures that it has not returned, even after it was dropped.
 ///
 /// If a record has to wait for a lookup or for room in the buffer, a background task adds it to its batch. An idle
 /// sink therefore delays neither its own record nor other producers.
@@ -37,7 +38,7 @@ const UNSETTLED_MAX: usize = 1 << 20;
 pub struct ProducerSink {
     producer: Producer,
     /// The task that adds the last record to a batch, if that has to wait for a lookup or for memory.
-    sending: Option<JoinHandle<Result<DeliveryHandle>>>,
+    sending: Option<JoinHandle<DeliveryHandle>>,
     unsettled: VecDeque<DeliveryHandle>,
     /// Whether a record may be in a batch that lingers.
     may_linger: bool,
@@ -58,8 +59,11 @@ impl ProducerSink {
             let sent = ready!(sending.poll_unpin(cx));
             self.sending = None;
             // The task itself fails if the producer's runtime has ended.
-            let sent = sent.map_err(|_| Error::closed("producer"))?;
-            self.add_unsettled(sent?);
+            let handle = sent.map_err(|_| Error::closed("producer"))?;
+            match handle.try_result() {
+                Some(result) => drop(result?),
+                None => self.add_unsettled(handle),
+            }
         }
         Poll::Ready(Ok(()))
     }
@@ -101,10 +105,13 @@ impl Sink<Record> for ProducerSink {
         let producer = this.producer.clone();
         let mut sending = Box::pin(coop::unconstrained(async move { producer.send(record).await }));
         match (&mut sending).now_or_never() {
-            Some(sent) => this.add_unsettled(sent?),
-            // The next call may come much later. Until then, the record would hold its part of the producer's buffer,
-            // and use up its delivery timeout.
-            None => this.sending = Some(this.producer.inner.runtime.spawn(sending)),
+            Some(sent) => this.add_unsettled(sent?.for_sink()),
+            // The next call may come much later. Until then, the record would use up its delivery timeout.
+            None => {
+                let background = BackgroundSend::begin(&this.producer.inner.shared);
+                let sending = async move { background.end(sending.await) };
+                this.sending = Some(this.producer.inner.runtime.spawn(sending));
+            }
         }
         Ok(())
     }
@@ -121,15 +128,6 @@ impl Sink<Record> for ProducerSink {
 
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.poll_flush(cx)
-    }
-}
-
-impl Drop for ProducerSink {
-    fn drop(&mut self) {
-        // Nobody could wait for a record that is added later, or learn of its failure.
-        if let Some(sending) = &self.sending {
-            sending.abort();
-        }
     }
 }
 

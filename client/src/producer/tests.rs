@@ -11,7 +11,7 @@ use strandline_record::TopicId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-fn nowhere() -> Client {
+pub(super) fn nowhere() -> Client {
     let connector: crate::Connector = Arc::new(|_| {
         Box::pin(async { Err(io::Error::new(io::ErrorKind::ConnectionRefused, "no network here")) })
     });
@@ -20,7 +20,7 @@ fn nowhere() -> Client {
 }
 
 /// Stores a topic as if it had been looked up before the cluster became unreachable.
-fn with_topic(producer: &Producer) {
+pub(super) fn with_topic(producer: &Producer) {
     let partition = PartitionDescription {
         partition: 0,
         leader: Some(1),
@@ -55,14 +55,14 @@ async fn unsent_records_fail_definitely_at_the_delivery_timeout_and_free_their_m
         producer.send(Record::to("t").value("one")).await.unwrap(),
         producer.send(Record::to("t").value("two")).await.unwrap(),
     ];
-    assert!(producer.inner.shared.memory.available_permits() < 32 << 20);
+    assert!(producer.inner.shared.memory.free_bytes() < 32 << 20);
     for handle in handles {
         let error = handle.await.unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::TimedOut, "{error}");
         assert!(!error.may_have_happened());
     }
     producer.flush().await.unwrap();
-    assert_eq!(producer.inner.shared.memory.available_permits(), 32 << 20);
+    assert_eq!(producer.inner.shared.memory.free_bytes(), 32 << 20);
 }
 
 /// Collects warnings.
@@ -109,6 +109,21 @@ async fn failures_that_no_handle_can_tell_are_logged_and_returned_by_close() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handles_that_are_dropped_unread_after_close_are_logged_once() {
+    let warnings = Warnings::default();
+    let _guard = tracing::subscriber::set_default(warnings.clone());
+    let producer = nowhere().producer().delivery_timeout(Duration::from_millis(100)).build().unwrap();
+    with_topic(&producer);
+    let handles: Vec<_> = (0..3).map(|_| producer.try_send(Record::to("t")).unwrap()).collect();
+    producer.close().await.unwrap();
+    drop(handles);
+    let mut warnings = std::mem::take(&mut *warnings.0.lock());
+    warnings.retain(|warning| warning.contains("delivery handles"));
+    let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(warning.contains("records=3"), "{warning}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn closing_settles_everything_and_refuses_more() {
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(200)).build().unwrap();
     with_topic(&producer);
@@ -150,7 +165,7 @@ async fn only_the_compressed_size_decides_whether_a_record_is_too_large_to_send(
     let error = plain.send_and_wait(large()).await.unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::RecordTooLarge, "{error}");
     assert!(error.to_string().contains("produce to t-0"), "{error}");
-    assert_eq!(plain.inner.shared.memory.available_permits(), 300 << 20, "its memory is given back");
+    assert_eq!(plain.inner.shared.memory.free_bytes(), 300 << 20, "its memory is given back");
 
     let small = builder(Compression::Lz4);
     with_topic(&small);

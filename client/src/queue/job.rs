@@ -32,6 +32,9 @@ pub struct Job {
     pub(crate) client_id: String,
     #[cfg(feature = "opentelemetry")]
     pub(crate) group: String,
+    /// The address of the partition's leader.
+    #[cfg(feature = "opentelemetry")]
+    pub(crate) leader: Option<Arc<str>>,
 }
 
 impl Job {
@@ -40,6 +43,8 @@ impl Job {
         let (lose, lost) = watch::channel(None);
         source.spawn(keep(source.clone(), locked.receipt.clone(), locked.lock, decided, lose));
         Job {
+            #[cfg(feature = "opentelemetry")]
+            leader: source.inner.leader_address(&locked.record.topic, locked.record.partition),
             locked,
             decision,
             lost,

@@ -5,6 +5,7 @@
 
 use crate::consumer::ConsumerHandle;
 use crate::error::{Error, ErrorKind, Result};
+use crate::inner::Inner;
 use crate::producer::DeliveryHandle;
 use crate::queue::Job;
 use crate::record_ref::RecordRef;
@@ -44,6 +45,8 @@ impl TracedSend {
             messaging.destination.partition.id = Empty,
             messaging.kafka.offset = Empty,
             messaging.kafka.message.tombstone = record.value.is_none().then_some(true),
+            server.address = Empty,
+            server.port = Empty,
             "error.type" = Empty,
         );
         let mut headers = record.headers.to_vec();
@@ -74,18 +77,26 @@ impl TracedSend {
     }
 
     /// Keeps the span open until the record is settled, if it was added to a batch.
-    pub(crate) fn finish(self, added: &Result<DeliveryHandle>) {
+    pub(crate) fn finish(self, inner: &Inner, added: &Result<DeliveryHandle>) {
         match added {
-            Ok(handle) => self.keep_open(handle),
+            Ok(handle) => self.keep_open(inner, handle),
             Err(error) => record_outcome(&self.span, Err(error)),
         }
     }
 
     /// Keeps the span open until the record of `handle` is settled.
-    pub(crate) fn keep_open(self, handle: &DeliveryHandle) {
+    pub(crate) fn keep_open(self, inner: &Inner, handle: &DeliveryHandle) {
+        record_server(&self.span, inner.leader_address(handle.topic(), handle.partition()).as_deref());
         self.span.record("messaging.destination.partition.id", handle.partition().to_string());
         handle.keep_open(self.span);
     }
+}
+
+/// Notes the `host:port` of the partition's leader, if it is known.
+fn record_server(span: &Span, leader: Option<&str>) {
+    let Some((host, port)) = leader.and_then(|address| address.rsplit_once(':')) else { return };
+    span.record("server.address", host.trim_matches(['[', ']']));
+    span.record("server.port", port.parse::<i64>().ok());
 }
 
 /// Notes the offset of a record that was sent, or its error.
@@ -123,7 +134,7 @@ fn creation_context(headers: &[Header]) -> Option<SpanContext> {
     Some(SpanContext::new(trace, span, flags, true, state)).filter(SpanContext::is_valid)
 }
 
-fn process_span(client_id: &str, group: Option<&str>, record: &ConsumerRecord) -> Span {
+fn process_span(client_id: &str, group: Option<&str>, leader: Option<&str>, record: &ConsumerRecord) -> Span {
     let span = tracing::info_span!(
         "process",
         otel.name = format!("process {}", record.topic),
@@ -138,8 +149,11 @@ fn process_span(client_id: &str, group: Option<&str>, record: &ConsumerRecord) -
         messaging.destination.partition.id = record.partition.to_string(),
         messaging.kafka.offset = record.offset,
         messaging.kafka.message.tombstone = record.value.is_none().then_some(true),
+        server.address = Empty,
+        server.port = Empty,
         "error.type" = Empty,
     );
+    record_server(&span, leader);
     if let Some(creation) = creation_context(&record.headers) {
         // This fails only if the span is not exported.
         let _ = span.set_parent(Context::new().with_remote_span_context(creation.clone()));
@@ -155,9 +169,12 @@ impl ConsumerHandle {
     /// Run the work in the span with `tracing::Instrument`. To mark a failure, record `"error"` in its field
     /// `otel.status_code`, and a short name in `error.type`.
     pub fn process_span(&self, record: &ConsumerRecord) -> Span {
+        let inner = &self.shared.client.inner;
+        let leader = inner.leader_address(&record.topic, record.partition);
         process_span(
-            &self.shared.client.inner.options.client_id,
+            &inner.options.client_id,
             self.shared.options.group.as_deref(),
+            leader.as_deref(),
             record,
         )
     }
@@ -167,7 +184,7 @@ impl Job {
     /// Returns a span for the processing of this job, as [`ConsumerHandle::process_span`] does. Needs the feature
     /// `opentelemetry`.
     pub fn process_span(&self) -> Span {
-        process_span(&self.client_id, Some(&self.group), self.record())
+        process_span(&self.client_id, Some(&self.group), self.leader.as_deref(), self.record())
     }
 }
 

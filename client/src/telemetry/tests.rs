@@ -48,7 +48,7 @@ fn attribute(span: &SpanData, key: &str) -> Option<String> {
 fn read(headers: &[Header]) -> ConsumerRecord {
     ConsumerRecord {
         topic: "t".into(),
-        partition: 2,
+        partition: 0,
         offset: 5,
         timestamp_ms: 0,
         leader_epoch: 0,
@@ -91,6 +91,10 @@ async fn one_trace_leads_from_a_handler_to_the_processing_of_its_record() {
     assert_eq!(process.span_context.trace_id(), send.span_context.trace_id());
     assert_eq!(process.parent_span_id, exported.span("send other").span_context.span_id());
     assert_eq!(attribute(&process, "messaging.consumer.group.name").as_deref(), Some("g"));
+    for span in [&send, &process] {
+        assert_eq!(attribute(span, "server.address").as_deref(), Some("broker-1"));
+        assert_eq!(attribute(span, "server.port").as_deref(), Some("7070"));
+    }
 
     let given = [header(TRACEPARENT, PARENT)];
     assert_eq!(TracedSend::start("", &RecordRef::to("t").headers(&given)).unwrap().headers, given);

@@ -22,7 +22,7 @@ const LAST_DELIVERY: Duration = Duration::from_secs(5);
 impl Drop for Sender {
     fn drop(&mut self) {
         self.shared.closing.store(true, Ordering::Release);
-        self.unseen.log_at_once();
+        self.shared.open_results.lock().log_at_once();
         if !self.shared.accumulator.lock().is_idle() {
             self.deliver_last();
         }

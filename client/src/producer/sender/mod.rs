@@ -12,7 +12,6 @@ mod last_delivery;
 mod refresh;
 mod transaction;
 mod transmit;
-mod unseen;
 
 use super::Acks;
 use super::accumulator::{PendingBatch, Slot};
@@ -39,7 +38,6 @@ use std::time::Duration;
 use strandline_record::{ProducerEpoch, ProducerId, ProducerStamp, restamp_producer};
 use strandline_wire::produce::BATCH_BYTES_MAX;
 use tokio::time::{Instant, Sleep};
-use unseen::UnseenFailures;
 
 /// Interval between searches for batches that are older than the delivery time-out.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
@@ -106,7 +104,6 @@ pub(super) struct Sender {
     is_last: bool,
     /// Batches with a result that their handles do not have yet.
     ended: Vec<(Batch, Result<BatchReceipt>)>,
-    unseen: UnseenFailures,
     /// An empty list of events, kept for its capacity.
     reusable: Vec<Event>,
 }
@@ -128,7 +125,6 @@ impl Sender {
             sleep: None,
             is_last: false,
             ended: Vec::new(),
-            unseen: UnseenFailures::default(),
             reusable: Vec::new(),
             client,
             shared,
@@ -149,7 +145,8 @@ impl Sender {
             self.transmit(now);
             self.discard_failed_transaction();
             self.report();
-            self.unseen.log(now);
+            self.shared.memory.revoke_expired_grants(now);
+            self.shared.open_results.lock().log(now);
             if self.shared.closing.load(Ordering::Acquire) && self.shared.accumulator.lock().is_idle() {
                 // Dropping `self` wakes the callers of `flush`.
                 return;
@@ -194,12 +191,14 @@ impl Sender {
         };
         let expiry = (!idle).then_some(self.next_expiry);
         let identity = self.identity.retry_after(now);
+        let log = self.shared.open_results.lock().log_deadline();
         queues
             .chain(streams)
             .chain(linger)
             .chain(expiry)
             .chain(identity)
-            .chain(self.unseen.deadline())
+            .chain(log)
+            .chain(self.shared.memory.next_deadline(now))
             .fold(self.refresh.next_deadline(now), Instant::min)
     }
 
@@ -233,8 +232,7 @@ impl Sender {
         let mut taken: Vec<(Slot, PendingBatch)> = Vec::new();
         {
             let mut accumulator = self.shared.accumulator.lock();
-            let memory_is_short = self.shared.memory_waiters.load(Ordering::Acquire) > 0;
-            let all = memory_is_short || self.shared.closing.load(Ordering::Acquire);
+            let all = self.shared.memory.is_short() || self.shared.closing.load(Ordering::Acquire);
             accumulator.close_due(now, all);
             while self.queues.len() < accumulator.slots() {
                 let (topic, partition) = accumulator.name(self.queues.len());
@@ -386,7 +384,7 @@ impl Sender {
         for (batch, result) in self.ended.drain(..) {
             // The commit reports the failures of a transaction.
             if let (Err(error), None) = (&result, &self.options.transaction) {
-                self.unseen.count(&batch, error, &self.shared);
+                batch.delivery.list_failure(&self.shared, error);
             }
             let mut statistics = self.shared.statistics.lock();
             if result.is_ok() {
@@ -406,7 +404,7 @@ impl Sender {
         let mut accumulator = self.shared.accumulator.lock();
         settled.into_iter().for_each(|(number, weight)| accumulator.settled(number, weight));
         drop(accumulator);
-        self.shared.memory.add_permits(weight);
+        self.shared.memory.release(weight);
         self.shared.settled.notify_waiters();
     }
 

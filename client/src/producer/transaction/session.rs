@@ -27,6 +27,7 @@ use crate::client::Client;
 use crate::connection::Channel;
 use crate::consumer::GroupOffsets;
 use crate::error::{Error, ErrorCode, Result};
+use crate::inner::run_in_task;
 use crate::producer::shared::SharedState;
 use crate::producer::window::Identity;
 use crate::types::millis;
@@ -123,7 +124,9 @@ impl TransactionalId {
     /// Waits for a task that ends a dropped transaction.
     pub(in crate::producer) async fn finish(&self) {
         if !self.is_claimed.load(Ordering::Acquire) {
-            let _ = tokio::time::timeout(self.commit_timeout, self.session.lock()).await;
+            let session = self.session.clone();
+            let is_free = run_in_task(async move { drop(session.lock().await) });
+            let _ = tokio::time::timeout(self.commit_timeout, is_free).await;
         }
     }
 

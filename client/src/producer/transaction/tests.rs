@@ -178,6 +178,18 @@ async fn a_fence_after_a_lost_response_leaves_the_commit_in_doubt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_close_that_is_not_polled_keeps_the_session_from_no_clone() {
+    let (_broker, _server, client) = start();
+    let producer = producer(&client);
+    drop(with_record(&producer).await);
+    let mut parked = Box::pin(producer.clone().close());
+    assert!(futures::FutureExt::now_or_never(&mut parked).is_none());
+    let outcome = tokio::time::timeout(LONG, producer.last_outcome()).await.unwrap();
+    assert_eq!(outcome.unwrap(), Some(TransactionOutcome::Aborted));
+    parked.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn misuse_and_older_nodes_get_clear_errors() {
     let (_broker, _server, client) = start();
     let invalid = |error: Error| assert_eq!(error.kind(), &ErrorKind::Invalid, "{error}");
