@@ -114,7 +114,8 @@ impl Client {
 /// ```
 ///
 /// A queue is also a [stream] of jobs, which ends after [`close`](Self::close). Each job is locked only when the stream is
-/// asked for it, so `for_each_concurrent(n, …)` holds at most `n` jobs.
+/// asked for it, so `for_each_concurrent(n, …)` holds at most `n` jobs. On a `Box<Queue>`, `next` is the stream's
+/// method if `StreamExt` is in scope; `(*queue).next()` calls [`Queue::next`].
 ///
 /// [stream]: https://docs.rs/futures/0.3/futures/stream/trait.Stream.html
 pub struct Queue {

@@ -6,6 +6,7 @@
 
 use crate::call::{CallResponse, Effect, Via};
 use crate::client::Client;
+use crate::connection::Wire;
 use crate::deadline;
 use crate::decoding::{DecodeError, Decoding, decompressed_bytes, verify};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
@@ -16,6 +17,7 @@ use futures::future::BoxFuture;
 use std::time::Duration;
 use strandline_record::{BatchError, SharedBatchIter};
 use strandline_wire::v1;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Time that a broker gets to end the stream of a read after its response.
@@ -125,7 +127,7 @@ impl Client {
                     format!("read {tp} from offset {offset}"),
                     Via::Leader(&tp.topic, tp.partition),
                     Effect::ReadOnly,
-                    |mut wire, leader_epoch| {
+                    |wire, leader_epoch| {
                         let topic = self.inner.metadata.lock().topic(&tp.topic);
                         let request = v1::FetchRequest {
                             request_id: 0,
@@ -142,22 +144,7 @@ impl Client {
                             }],
                             isolation: self.isolation.wire(),
                         };
-                        Box::pin(async move {
-                            // The stream of requests must stay open until the response has arrived, and must end then or
-                            // when the call is dropped: a connection has a limited number of streams.
-                            let (open, closed) = tokio::sync::oneshot::channel::<()>();
-                            let requests = futures::stream::once(std::future::ready(request));
-                            let requests = requests.chain(futures::stream::pending()).take_until(closed);
-                            let mut responses = wire.fetch(requests).await?.into_inner();
-                            let response = responses.message().await?;
-                            drop(open);
-                            // Lets the broker end its half, so that the stream is not reset.
-                            tokio::spawn(async move {
-                                tokio::time::timeout(CLOSE_TIMEOUT, responses.message()).await.is_ok()
-                            });
-                            let ended = || tonic::Status::unavailable("the stream ended without a response");
-                            response.map(tonic::Response::new).ok_or_else(ended)
-                        })
+                        Box::pin(fetch_in_task(wire, request))
                     },
                 )
                 .await?;
@@ -166,6 +153,45 @@ impl Client {
             })
         })
     }
+}
+
+/// Sends one fetch. A task receives the response, because unread responses would use up the flow-control window of the
+/// connection while their callers are not polled. Dropping the future withdraws the request.
+async fn fetch_in_task(
+    mut wire: Wire,
+    request: v1::FetchRequest,
+) -> Result<tonic::Response<v1::FetchResponse>, tonic::Status> {
+    let (mut respond, response) = oneshot::channel();
+    tokio::spawn(async move {
+        // The stream of requests must stay open until the response has arrived, and must end then or when the call is
+        // dropped: a connection has a limited number of streams.
+        let (open, closed) = oneshot::channel::<()>();
+        let requests = futures::stream::once(std::future::ready(request));
+        let requests = requests.chain(futures::stream::pending()).take_until(closed);
+        let exchange = async {
+            let mut responses = wire.fetch(requests).await?.into_inner();
+            let first = responses.message().await?;
+            Ok::<_, tonic::Status>((first, responses))
+        };
+        let exchanged = tokio::select! {
+            biased;
+            () = respond.closed() => return,
+            exchanged = exchange => exchanged,
+        };
+        drop(open);
+        match exchanged {
+            Err(status) => drop(respond.send(Err(status))),
+            Ok((first, mut responses)) => {
+                drop(respond.send(Ok(first)));
+                // Lets the broker end its half, so that the stream is not reset.
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, responses.message()).await;
+            }
+        }
+    });
+    let first = response.await.unwrap_or(Ok(None))?;
+    first
+        .map(tonic::Response::new)
+        .ok_or_else(|| tonic::Status::unavailable("the stream ended without a response"))
 }
 
 /// Returns the error of a fetch result, if it has one. All other errors than an offset outside of the log

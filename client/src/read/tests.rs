@@ -77,3 +77,24 @@ async fn a_read_follows_a_moving_log_start_unless_it_names_an_offset() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_are_not_polled_hold_up_no_other_read() {
+    let (broker, _server, client) = crate::mock::Broker::start();
+    broker.create("large", &[0]);
+    broker.create("small", &[1]);
+    let client = client.build().unwrap();
+    let large = TopicPartition::new("large", 0);
+    let waiting = ReadOptions { max_wait: Duration::from_secs(5), ..ReadOptions::default() };
+    let reads = (0..8).map(|_| client.read(&large, OffsetSpec::Offset(0), waiting));
+    let mut idle = futures::future::join_all(reads);
+    assert!(tokio::time::timeout(Duration::from_millis(10), &mut idle).await.is_err());
+    // Together, the responses exceed the flow-control window of the connection.
+    broker.set_end("large", 0, 200_000);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+
+    let small = TopicPartition::new("small", 0);
+    let read = client.read(&small, OffsetSpec::Offset(0), ReadOptions::default());
+    let page = tokio::time::timeout(Duration::from_secs(1), read).await.unwrap().unwrap();
+    assert_eq!(page.records.len(), 1);
+}
