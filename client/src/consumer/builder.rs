@@ -118,7 +118,8 @@ impl ConsumerBuilder {
     /// goes past a record that is not acknowledged. Default: off.
     ///
     /// A rebalance does not wait for unacknowledged records. The next owner of the partition reads them
-    /// again, unless a [`RebalanceListener`] waits for them.
+    /// again, unless a [`RebalanceListener`] waits for them. If the partition returns to this consumer, they still hold
+    /// back its commits, unless the group has committed past them or the log no longer has them.
     ///
     /// ```no_run
     /// use futures::StreamExt;

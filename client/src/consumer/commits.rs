@@ -1,7 +1,7 @@
 //! Offset commits: by the application, in the background for `commit_async`, and automatic.
 //!
 //! Invariants
-//! - Commits are sent one after the other.
+//! - Commits are sent one after the other, each by a task. A caller that is not polled delays no other commit.
 //! - A commit by the application marks the records before it as processed, so no later automatic commit goes
 //!   back past it. If it succeeds, it also replaces commits for the same partitions that wait in the
 //!   background.
@@ -12,16 +12,18 @@
 use super::group_state::{GroupState, Member, Mode};
 use super::handle::ConsumerHandle;
 use super::losses::{LossContext, left_behind};
-use super::progress::Commits;
+use super::progress::{Commit, Commits};
 use super::shared::{SharedState, State};
 use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::inner::Task;
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// Partitions whose offsets were refused, each with the reason. All others were committed.
@@ -39,12 +41,21 @@ impl ConsumerHandle {
     ///   continue, and commit again.
     /// * [`ErrorKind::Invalid`]: the consumer has no group.
     /// * [`ErrorKind::TimedOut`]: the position after a seek is not known. The other partitions are committed.
-    /// * [`ErrorKind::Unacknowledged`]: a [seek](Self::seek) has left a record behind that is neither acknowledged nor
-    ///   in progress. Its partition is committed up to that record, and the other partitions are committed.
+    /// * [`ErrorKind::Unacknowledged`]: a [seek](Self::seek) has left a record behind that was given back, or has not
+    ///   been acknowledged for `max_poll_interval`. Its partition is committed up to that record, and the other
+    ///   partitions are committed.
     pub async fn commit(&self) -> Result<()> {
         self.group_name()?;
-        let result = self.shared.client.inner.operation(self.commit_positions()).await;
-        result.inspect_err(|error| self.note_reported(error))
+        // Records that are handed out while this commit waits for its turn are not processed yet.
+        self.everything(&mut self.shared.state.lock());
+        let handle = self.for_task();
+        let steps = self.shared.client.inner.operation(async move { handle.commit_processed().await });
+        run_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
+    }
+
+    /// Returns a handle that does not keep a dropped consumer in its group.
+    fn for_task(&self) -> ConsumerHandle {
+        ConsumerHandle { shared: self.shared.clone(), leave_on_drop: None }
     }
 
     /// Keeps the stream from repeating what a commit has told the application.
@@ -61,13 +72,13 @@ impl ConsumerHandle {
         let _ = tokio::time::timeout(self.shared.client.inner.options.operation_timeout / 2, found).await;
     }
 
-    async fn commit_positions(&self) -> Result<()> {
+    async fn commit_processed(&self) -> Result<()> {
         self.await_seeks().await;
         let _in_order = self.shared.group.committing.lock().await;
         let member = self.shared.group.member();
         let (commits, replaced, omission) = {
             let state = self.shared.state.lock();
-            let commits = self.everything(&state);
+            let commits = state.positions.offsets(true, &|_| true);
             let replaced = self.shared.group.take_deferred(&member, |tp| commits.contains_key(tp));
             (commits, replaced, omission(&state))
         };
@@ -89,10 +100,21 @@ impl ConsumerHandle {
             return Err(Error::invalid(format!("cannot commit offset {} of {tp}", offset.offset)));
         }
         let end = self.shared.client.inner.deadline();
+        let handle = self.for_task();
+        let offsets = offsets.clone();
+        let steps = async move { handle.commit_chosen(&offsets, end).await };
+        run_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
+    }
+
+    async fn commit_chosen(
+        &self,
+        offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
+        end: Instant,
+    ) -> Result<()> {
         let _in_order = self.shared.group.committing.lock().await;
         let member = self.shared.group.member();
         let (commits, replaced) = {
-            let state = self.shared.state.lock();
+            let mut state = self.shared.state.lock();
             offsets.iter().for_each(|(tp, next)| state.positions.consume_to(tp, next));
             let commits = state.positions.chosen(offsets);
             commits.values().for_each(|commit| commit.chosen());
@@ -101,7 +123,7 @@ impl ConsumerHandle {
         };
         let result = deadline::until(end, self.commit_as(&member, &commits)).await;
         replaced.settle(&result);
-        match result.inspect_err(|error| self.note_reported(error))?.into_iter().next() {
+        match result?.into_iter().next() {
             None => Ok(()),
             Some((_, error)) => Err(error),
         }
@@ -117,8 +139,8 @@ impl ConsumerHandle {
     pub fn commit_async(&self) -> Result<()> {
         self.group_name()?;
         {
-            let state = self.shared.state.lock();
-            let commits = self.everything(&state);
+            let mut state = self.shared.state.lock();
+            let commits = self.everything(&mut state);
             commits.values().for_each(|commit| commit.requested());
             self.shared.group.deferred.lock().extend(commits);
         }
@@ -127,7 +149,7 @@ impl ConsumerHandle {
     }
 
     /// Returns the positions of all partitions and marks them as processed.
-    fn everything(&self, state: &State) -> Commits {
+    fn everything(&self, state: &mut State) -> Commits {
         let commits = state.positions.offsets(false, &|_| true);
         commits.iter().for_each(|(tp, commit)| state.positions.consume_to(tp, &commit.position));
         commits
@@ -238,16 +260,14 @@ impl ConsumerHandle {
         end: Instant,
     ) -> Option<Member> {
         let is_running = *joining.borrow();
-        if !is_running && !joining.has_changed().ok()?
-            || !self.shared.state.lock().positions.owns_all(commits)
-        {
+        if !is_running && !joining.has_changed().ok()? || !commits.values().all(Commit::is_owned) {
             return None;
         }
         tokio::time::timeout_at(end, joining.changed()).await.ok()?.ok()?;
         // Read before the ownership: a member that was removed gives up its partitions before it joins again.
         let member = self.shared.group.member();
         let is_member = member.generation >= 0 && !self.shared.group.is_lost();
-        let is_owner = self.shared.state.lock().positions.owns_all(commits);
+        let is_owner = commits.values().all(Commit::is_owned);
         (is_member && is_owner).then_some(member)
     }
 
@@ -303,6 +323,22 @@ impl ConsumerHandle {
             Error::invalid("the consumer has no group to commit for; set one with ConsumerBuilder::group")
         })
     }
+}
+
+/// Runs a commit in a task, so that it releases [`GroupState::committing`] even if its caller is not polled. Dropping
+/// the future ends the task.
+async fn run_in_task(mut commit: BoxFuture<'static, Result<()>>) -> Result<()> {
+    // The first poll queues for the lock, so commits keep the order of their calls. Tasks may start in any order.
+    if let Poll::Ready(result) = std::future::poll_fn(|cx| Poll::Ready(commit.as_mut().poll(cx))).await {
+        return result;
+    }
+    let (respond, response) = oneshot::channel();
+    let _task = Task::spawn(async move {
+        let _ = respond.send(commit.await);
+    });
+    response
+        .await
+        .unwrap_or_else(|_| Err(Error::indeterminate("the task of the commit ended without a result")))
 }
 
 /// Commits that waited in the background and are part of a commit in progress. If that fails or its future is

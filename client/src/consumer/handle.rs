@@ -160,11 +160,13 @@ impl ConsumerHandle {
     /// Moves the position of a partition. Reading also resumes if an error had stopped it.
     ///
     /// With [`acknowledge_records`](super::ConsumerBuilder::acknowledge_records), no seek lets a commit pass a record
-    /// that was handed out and not acknowledged. While such a record is before the new position, `commit` and `close`
-    /// fail with [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged). Acknowledge a record to skip it.
+    /// that was handed out and not acknowledged, even before a rebalance. While such a record is before the new
+    /// position, commits stay at it, and `close` fails with
+    /// [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged). Acknowledge a record to skip it.
     ///
-    /// `commit` does not fail for a record in progress: the application still has the record, a clone of it or its
-    /// [`topic_partition`](ConsumerRecord::topic_partition), and has not asked for it again with a seek to its offset.
+    /// A worker may still be processing that record. So `commit` fails in the same way only if the application has asked
+    /// for the record again with a seek to its offset, or after
+    /// [`max_poll_interval`](super::ConsumerBuilder::max_poll_interval).
     ///
     /// For example, records 3 and 5 fail, and two workers seek to 3 and then to 5. Reading continues at 5, and
     /// commits stay at 3. To read failed records again, seek to the lowest of their offsets. To skip one, call
@@ -228,15 +230,16 @@ impl ConsumerHandle {
 
     /// Marks a record as processed, if
     /// [`ConsumerBuilder::acknowledge_records`](super::ConsumerBuilder::acknowledge_records) is on; otherwise
-    /// does nothing. Records may be acknowledged in any order and from any task.
+    /// does nothing. Records may be acknowledged in any order and from any task, also after a seek or a rebalance. If a
+    /// record was handed out twice, either acknowledgement counts for both deliveries.
     pub fn acknowledge(&self, record: &ConsumerRecord) {
-        self.acknowledge_offset(&record.topic_partition(), record.offset);
+        self.shared.state.lock().positions.acknowledge(record);
     }
 
     /// Like [`acknowledge`](Self::acknowledge), for a record of which only the position is left, such as the one that
     /// [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged) names.
     pub fn acknowledge_offset(&self, partition: &TopicPartition, offset: i64) {
-        self.shared.state.lock().positions.acknowledge(partition, offset);
+        self.shared.state.lock().positions.acknowledge_offset(partition, offset);
     }
 
     /// Returns the offsets that the group has committed for these partitions. Partitions without one are

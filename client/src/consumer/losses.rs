@@ -1,4 +1,4 @@
-//! Reports work that the group will repeat, because partitions or commits were lost.
+//! Reports work that the group will repeat, because partitions or commits were lost, and records that were skipped.
 //!
 //! Every partition that the consumer gives up, and every background commit that fails for good, passes through
 //! [`State::note_losses`]. From there a loss reaches the application in up to three ways:
@@ -28,16 +28,18 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which a record behind a seek holds back commits without a report, if it may still be in progress.
 const OBSTACLE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A partition that a consumer has lost, or records that it has handed out and could not commit. Returned by
-/// [`ConsumerHandle::take_lost_progress`].
+/// A partition that a consumer has lost, records that it has handed out and could not commit, or records that it has
+/// skipped. Returned by [`ConsumerHandle::take_lost_progress`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LostProgress {
     /// The partition.
     pub partition: TopicPartition,
-    /// The offsets that the group may read again. Empty if the partition was lost with everything committed.
+    /// The offsets that the group may read again, or that were skipped. Empty if the partition was lost with everything
+    /// committed.
     pub offsets: Range<i64>,
-    /// The reason why they were not committed, or why the partition was lost.
+    /// The reason why they were not committed, or why the partition was lost. It is [`ErrorKind::OffsetOutOfRange`] if,
+    /// and only if, they were skipped.
     pub cause: Error,
 }
 
@@ -49,6 +51,9 @@ impl LostProgress {
         }
         let first = self.offsets.start;
         let last = self.offsets.end - 1;
+        if matches!(self.cause.kind(), ErrorKind::OffsetOutOfRange { .. }) {
+            return format!("offsets {first} to {last} of {partition} were skipped");
+        }
         format!("offsets {first} to {last} of {partition} were not committed, and may be read again")
     }
 
@@ -288,22 +293,28 @@ fn is_one_topic(partitions: &[TopicPartition]) -> bool {
 
 impl ConsumerHandle {
     /// Returns the partitions that were lost since the last call, and the records that were handed out and that the
-    /// group may read again. It has at most one entry for each partition. The causes are:
+    /// group may read again. These have at most one entry for each partition. The causes are:
     ///
     /// * The consumer was removed from its group, after an outage or because the application was too slow.
     /// * A commit in the background has failed, and is not retried or cannot succeed.
     /// * A partition was revoked while records were not committed or not acknowledged.
     /// * An unacknowledged record that a seek has left behind keeps holding back commits.
     ///
-    /// The consumer continues in all these cases. Call this to count or to log repeated work.
+    /// Further entries, whose cause is [`ErrorKind::OffsetOutOfRange`], have the offsets that
+    /// [`auto_offset_reset`](super::ConsumerBuilder::auto_offset_reset) has **skipped**, because records were deleted
+    /// before they were read. A consumer without a group gets these, too. If a partition has more than 16 such gaps
+    /// between two calls, the last entry spans the rest.
     ///
-    /// A record that is still in progress is returned once it has held back commits for 10 seconds.
+    /// The consumer continues in all these cases. Call this to count or to log repeated and skipped work.
+    ///
+    /// A record that may still be in progress is returned once it has held back commits for 10 seconds.
     ///
     /// If automatic commits or `commit_async` lose the same records three times in a row, `recv` and `poll` also
     /// return a retriable `ErrorKind::Rebalanced`, unless a failed `commit` has reported the loss. `close` and
     /// `unsubscribe` fail after even one such commit was lost, unless a member has committed the records since.
     pub fn take_lost_progress(&self) -> Vec<LostProgress> {
-        let untaken = std::mem::take(&mut self.shared.state.lock().losses.untaken);
-        untaken.into_values().collect()
+        let mut state = self.shared.state.lock();
+        let repeated = std::mem::take(&mut state.losses.untaken);
+        repeated.into_values().chain(state.positions.take_skipped()).collect()
     }
 }

@@ -26,6 +26,7 @@ mod join;
 mod listener;
 mod losses;
 mod membership;
+mod open_records;
 mod options;
 mod partition_stream;
 mod positions;
@@ -121,7 +122,8 @@ impl std::ops::Deref for Consumer {
 
 impl Consumer {
     fn start(client: Client, options: Options, reset: AutoOffsetReset, runtime: Handle) -> Consumer {
-        let positions = Positions::new(reset).acknowledged_singly(options.acknowledge_records);
+        let positions =
+            Positions::new(reset).acknowledged_singly(options.acknowledge_records, options.max_poll_interval);
         let shared = SharedState::new(client, options, positions);
         let mut tasks = vec![Task::spawn(guard(shared.clone(), fetcher::Fetcher::new(shared.clone()).run()))];
         if shared.options.group.is_some() {
@@ -321,7 +323,7 @@ impl Consumer {
     ) -> Result<()> {
         self.leave_poll();
         {
-            let state = self.handle.shared.state.lock();
+            let mut state = self.handle.shared.state.lock();
             processed.iter().for_each(|(tp, next)| state.positions.consume_to(tp, next));
         }
         self.end().await

@@ -1,8 +1,9 @@
-//! Hands out the records of one chunk after another, for a consumer or a partition stream. Within a chunk it takes no
-//! lock.
+//! Hands out the records of one chunk after another, for a consumer or a partition stream. Within a chunk it does not
+//! lock the consumer's state.
 
 use super::cursor::{Cursor, Next};
-use super::progress::{HandOutResult, Progress, UNACKNOWLEDGED_MAX};
+use super::open_records::UNACKNOWLEDGED_MAX;
+use super::progress::{HandOutResult, Progress};
 use super::shared::{SharedState, State};
 use crate::error::Error;
 use crate::types::{ConsumerRecord, TopicPartition};
@@ -40,7 +41,7 @@ impl Reader {
         }
         let cursor = self.cursor.as_mut()?;
         match cursor.next() {
-            Next::Record(mut record) => match cursor.progress().hand_out_record(&mut record) {
+            Next::Record(record) => match cursor.progress().hand_out_record(&record) {
                 HandOutResult::Done => return Some(record),
                 HandOutResult::TooMany => {
                     let tp = &cursor.partition;
@@ -55,7 +56,7 @@ impl Reader {
             },
             // The offsets at the end of the chunk may belong to control batches, to aborted records or to records
             // that compaction removed.
-            Next::End { offset, epoch } => cursor.progress().hand_out(offset, epoch),
+            Next::End { offset, epoch } => cursor.progress().pass_to(offset, epoch),
             Next::Damaged(error) => shared.change(|state| {
                 let retry_at = Instant::now() + shared.client.inner.options.retry.max;
                 state.positions.push_error(error);

@@ -192,6 +192,13 @@ impl Broker {
         state.commits.get(&(id, partition)).copied()
     }
 
+    /// Sets the group's offset, as another member would.
+    pub(crate) fn set_committed(&self, name: &str, partition: i32, offset: i64) {
+        let mut state = self.state.lock();
+        let id = state.topics[name].id;
+        state.commits.insert((id, partition), offset);
+    }
+
     /// Removes the member as if its session had timed out.
     pub(crate) fn expel(&self) {
         self.state.lock().member = None;

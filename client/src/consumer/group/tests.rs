@@ -662,11 +662,12 @@ async fn two_seeks_do_not_commit_past_the_first_failed_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_behind_a_seek_fails_a_commit_only_once_it_is_no_longer_in_progress() {
+async fn a_record_behind_a_seek_fails_a_commit_only_after_max_poll_interval() {
     for to in [OffsetSpec::Offset(3), OffsetSpec::Offset(5), OffsetSpec::Latest] {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[10]);
-        let mut consumer = member(client).auto_commit(false).acknowledge_records(true).build().unwrap();
+        let builder = member(client).auto_commit(false).max_poll_interval(Duration::from_secs(15));
+        let mut consumer = builder.acknowledge_records(true).build().unwrap();
         consumer.subscribe(["t"]).unwrap();
         let records = consumer.poll(5, PATIENCE).await.unwrap();
         consumer.seek(&tp("t", 0), to).unwrap();
@@ -681,7 +682,8 @@ async fn a_record_behind_a_seek_fails_a_commit_only_once_it_is_no_longer_in_prog
         sleep(Duration::from_secs(11)).await;
         consumer.commit().await.unwrap();
         assert_eq!(consumer.take_lost_progress()[0].cause.kind(), &left_behind);
-        drop(records);
+        consumer.pause(&tp("t", 0)).unwrap();
+        assert!(consumer.poll(1, Duration::from_secs(5)).await.unwrap().is_empty());
         assert_eq!(consumer.commit().await.unwrap_err().kind(), &left_behind);
         assert_eq!(consumer.close().await.unwrap_err().kind(), &left_behind);
     }
@@ -770,4 +772,155 @@ async fn a_caller_that_yields_by_itself_gets_buffered_records_without_waiting() 
         compute(10);
         assert_eq!(consumer.poll(1, Duration::ZERO).await.unwrap().len(), 1);
     }
+}
+
+/// Returns an eager member that has handed out ten records, of which it returns the unacknowledged 3, 4 and 6.
+async fn with_workers(builder: ConsumerBuilder) -> (Consumer, Vec<ConsumerRecord>) {
+    let mut consumer = builder.assignors([Assignor::Range]).acknowledge_records(true).build().unwrap();
+    consumer.subscribe(["t"]).unwrap();
+    let records = consumer.poll(10, PATIENCE).await.unwrap();
+    let (open, done): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|record| [3, 4, 6].contains(&record.offset));
+    done.iter().for_each(|record| consumer.acknowledge(record));
+    (consumer, open)
+}
+
+/// Acknowledges records until no more come, and returns their offsets.
+async fn acknowledge_rest(consumer: &mut Consumer) -> Vec<i64> {
+    let mut offsets = Vec::new();
+    while let Some(record) = consumer.poll(1, Duration::from_secs(1)).await.unwrap().pop() {
+        consumer.acknowledge(&record);
+        offsets.push(record.offset);
+    }
+    offsets
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_seeks_after_a_rebalance_do_not_commit_past_the_first_failed_record() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[10]);
+    let (mut consumer, open) = with_workers(member(client)).await;
+    consumer.subscribe(["t"]).unwrap();
+    assert_eq!(consumer.poll(1, PATIENCE).await.unwrap()[0].offset, 3);
+    consumer.acknowledge(&open[0]);
+    for failed in &open[1..] {
+        consumer.seek(&tp("t", 0), OffsetSpec::Offset(failed.offset)).unwrap();
+    }
+    assert_eq!(acknowledge_rest(&mut consumer).await, [6, 7, 8, 9]);
+    let left_behind = ErrorKind::Unacknowledged { partition: tp("t", 0), offset: 4 };
+    assert_eq!(consumer.commit().await.unwrap_err().kind(), &left_behind);
+    assert_eq!(consumer.close().await.unwrap_err().kind(), &left_behind);
+    assert_eq!(broker.committed("t", 0), Some(4));
+}
+
+/// Seeks to the offset that the application has stored, if there is one.
+struct SeeksWhenAssigned(Arc<Mutex<Option<i64>>>);
+
+#[async_trait]
+impl RebalanceListener for SeeksWhenAssigned {
+    async fn on_assigned(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
+        if let Some(offset) = *self.0.lock() {
+            consumer.seek(&partitions[0], OffsetSpec::Offset(offset)).unwrap();
+            assert_eq!(consumer.position(&partitions[0]), Some(offset));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_of_cancelled_workers_hold_nothing_back_when_their_partition_returns() {
+    for (group_offset, seeks) in [(1, false), (4, false), (5, true), (8, false), (8, true)] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[10]);
+        let stored = Arc::new(Mutex::new(None));
+        let builder = member(client).auto_commit(false).rebalance_listener(SeeksWhenAssigned(stored.clone()));
+        let (mut consumer, _) = with_workers(builder).await;
+        *stored.lock() = seeks.then_some(group_offset);
+        broker.expel();
+        broker.set_committed("t", 0, group_offset);
+        assert_eq!(acknowledge_rest(&mut consumer).await, Vec::from_iter(group_offset..10));
+        consumer.commit().await.unwrap();
+        consumer.close().await.unwrap();
+        assert_eq!(commits(&broker), [10]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_records_of_a_deleted_topic_hold_nothing_back_in_its_successor() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[10]);
+    let (mut consumer, _) = with_workers(member(client).auto_commit(false)).await;
+    broker.create("t", &[2]);
+    assert_eq!(acknowledge_rest(&mut consumer).await, [0, 1]);
+    broker.set_end("t", 0, 10);
+    consumer.seek(&tp("t", 0), OffsetSpec::Offset(10)).unwrap();
+    consumer.commit().await.unwrap();
+    assert_eq!(broker.committed("t", 0), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_that_retention_overtakes_reports_the_skipped_offsets() {
+    for (reset, next) in [(AutoOffsetReset::Latest, 1000), (AutoOffsetReset::Earliest, 200)] {
+        for has_group in [true, false] {
+            let (broker, _server, client) = Broker::start();
+            broker.create("t", &[1000]);
+            let builder = client.build().unwrap().consumer().auto_offset_reset(reset);
+            let mut consumer = if has_group { builder.group("g") } else { builder }.build().unwrap();
+            consumer.assign([tp("t", 0)]).unwrap();
+            consumer.seek(&tp("t", 0), OffsetSpec::Earliest).unwrap();
+            read(&mut consumer, 1).await;
+            // A pause drops the records that were fetched ahead.
+            consumer.pause(&tp("t", 0)).unwrap();
+            broker.state.lock().log_start = 200;
+            consumer.resume(&tp("t", 0)).unwrap();
+            assert_eq!(acknowledge_rest(&mut consumer).await, Vec::from_iter(next..1000));
+
+            let handle = consumer.handle();
+            consumer.close().await.unwrap();
+            let [lost] = &handle.take_lost_progress()[..] else { panic!("one range was skipped") };
+            assert_eq!(lost.offsets, 1..next);
+            assert!(matches!(lost.cause.kind(), ErrorKind::OffsetOutOfRange { log_start_offset: 200, .. }));
+            assert!(lost.to_string().contains("of t-0 were skipped"), "{lost}");
+            assert!(handle.take_lost_progress().is_empty());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_whose_caller_is_idle_or_cancelled_holds_up_no_other_commit() {
+    for (is_chosen, is_cancelled) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[100]);
+        let mut consumer = with_uncommitted(member(client).auto_commit(false)).await;
+        let handle = consumer.handle();
+        let offsets = BTreeMap::from([(tp("t", 0), OffsetAndMetadata::new(5))]);
+        let mut first =
+            if is_chosen { handle.commit_offsets(&offsets).boxed() } else { handle.commit().boxed() };
+        assert!((&mut first).now_or_never().is_none());
+        let first = (!is_cancelled).then_some(first);
+
+        read(&mut consumer, 10).await;
+        timeout(Duration::from_secs(1), consumer.commit()).await.unwrap().unwrap();
+        if let Some(first) = first {
+            first.await.unwrap();
+        }
+        assert_eq!(broker.committed("t", 0), Some(20));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_waits_for_its_turn_leaves_out_the_records_handed_out_meanwhile() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[100]);
+    let mut consumer = with_uncommitted(member(client).auto_commit(false)).await;
+    let go = Arc::new(Notify::new());
+    broker.inject("offset_commit", Fault::Wait(go.clone()));
+    consumer.commit_async().unwrap();
+    sleep(Duration::from_millis(20)).await;
+    let handle = consumer.handle();
+    let mut waiting = handle.commit().boxed();
+    assert!((&mut waiting).now_or_never().is_none());
+    read(&mut consumer, 10).await;
+    go.notify_one();
+    waiting.await.unwrap();
+    assert_eq!(broker.committed("t", 0), Some(10));
 }

@@ -67,7 +67,7 @@ impl Positions {
     /// Returns what the group would read again in each partition. A deleted topic has nothing to read.
     pub(crate) fn uncommitted_records(&self) -> impl Iterator<Item = (&TopicPartition, UncommittedRecords)> {
         let existing = self.slots.iter().filter(|(_, slot)| !matches!(slot.state, ReadState::TopicMissing));
-        existing.map(|(tp, slot)| (tp, slot.progress.uncommitted()))
+        existing.map(|(tp, slot)| (tp, slot.progress.uncommitted(self.patience)))
     }
 
     /// Returns an unacknowledged record that a seek has left behind.
@@ -75,23 +75,18 @@ impl Positions {
         self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.left_behind?)))
     }
 
-    /// Like [`left_behind`](Self::left_behind), for a record that is not in progress.
+    /// Like [`left_behind`](Self::left_behind), for a record that was given back or has waited too long.
     pub(crate) fn abandoned(&self) -> Option<(TopicPartition, i64)> {
         self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.abandoned?)))
-    }
-
-    /// Whether the partitions of these commits have been assigned ever since the commits were made.
-    pub(crate) fn owns_all(&self, commits: &Commits) -> bool {
-        commits.iter().all(|(tp, commit)| match (self.slots.get(tp), &commit.progress) {
-            (Some(slot), Some(progress)) => slot.progress.shares_tenure(progress),
-            _ => false,
-        })
     }
 
     /// Whether the offset of a seek is being looked up.
     pub(crate) fn is_seeking(&self) -> bool {
         let mut running = self.slots.values().filter(|slot| slot.error.is_none());
-        running.any(|slot| slot.is_seeking && matches!(slot.state, ReadState::NeedsLookup(_)))
+        running.any(|slot| {
+            slot.is_seeking
+                && matches!(slot.state, ReadState::NeedsLookup(_) | ReadState::NeedsCommittedOffset)
+        })
     }
 
     /// Returns a partition without a position, because the lookup for its seek has failed or is not finished.

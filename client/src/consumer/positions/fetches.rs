@@ -84,7 +84,7 @@ impl Positions {
             // The consumer may have read an epoch that the leader does not have, below the end of the
             // leader's log.
             let end_offset = slot.shared_end(epoch, end_offset);
-            slot.progress.forget_unacknowledged(end_offset..i64::MAX);
+            slot.progress.records().truncate(end_offset);
             let error = Error::new(
                 ErrorKind::Truncated { partition: tp.clone(), position, epoch, end_offset },
                 format!(
@@ -171,6 +171,7 @@ impl Positions {
         let reset = self.reset;
         let Some(slot) = self.current(tp, incarnation) else { return };
         let position = slot.progress.position();
+        slot.progress.records().forget_earlier(position..log_start);
         if let Some(spec) = slot.looked_up_for
             && spec.begins_at_log_start(position, log_start)
         {
@@ -195,16 +196,19 @@ impl Positions {
                 "offset {position} of {tp} {what}: the log starts at {log_start} and ends before {high_watermark}"
             ),
         );
-        match reset.spec() {
-            None => self.stop(tp, error),
-            Some(spec) => {
-                if position > high_watermark {
-                    // A position never goes back silently.
-                    self.errors.push_back(error);
-                } else {
-                    tracing::warn!(partition = %tp, position, log_start, "position reset: {error}");
-                }
+        let Some(spec) = reset.spec() else { return self.stop(tp, error) };
+        if position > high_watermark {
+            // A position never goes back silently.
+            self.errors.push_back(error);
+            self.unresolve(tp, spec);
+            return;
+        }
+        tracing::warn!(partition = %tp, position, log_start, "position reset: {error}");
+        match self.open_record_before_reset(tp, position) {
+            Some(offset) => self.skip_to(tp, offset, error),
+            None => {
                 self.unresolve(tp, spec);
+                self.slots.get_mut(tp).expect("found above").skip_cause = Some(error);
             }
         }
     }

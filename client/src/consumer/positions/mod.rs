@@ -14,7 +14,7 @@
 //!   that it was given count as processed.
 //! - A position moves forward with the records handed out. It goes back only by `seek`, or after an error
 //!   that was reported (truncation, out of range); never silently (hazard 9).
-//! - `consumed` never passes a record that waits for its acknowledgement, whatever the seeks.
+//! - `consumed` never passes a record that waits for its acknowledgement, whatever the seeks and rebalances.
 //! - Each assignment and each seek begins a new incarnation. A response to a fetch or lookup of an older one
 //!   is dropped.
 //! - A position belongs to one topic, identified by its id. If a topic is deleted and created again, its
@@ -28,11 +28,14 @@ mod transactions;
 
 pub(super) use sessions::LastPositions;
 
+use super::losses::LostProgress;
+use super::open_records::{OpenRecords, RecordId};
 use super::progress::{AutoOffsetReset, Chunk, Commit, Lag, Progress};
 use crate::error::{Error, ErrorKind};
-use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
+use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -61,6 +64,11 @@ struct Slot {
     is_new: bool,
     /// Whether the application has sought an offset that is not known yet.
     is_seeking: bool,
+    /// A seek, with its leader epoch, that waits for the group's offset. That offset decides which records of an earlier
+    /// assignment are still open.
+    deferred_seek: Option<(OffsetSpec, i32)>,
+    /// The reason why the reset policy skips records, while the new position is looked up.
+    skip_cause: Option<Error>,
     /// The specification for which the position was looked up, until the first records have been fetched.
     looked_up_for: Option<OffsetSpec>,
     /// Id of the stream that hands out its records instead of the consumer.
@@ -134,6 +142,9 @@ pub(crate) struct Positions {
     reset: AutoOffsetReset,
     /// Whether records count as processed when they are acknowledged one by one.
     acknowledged_singly: bool,
+    /// Time after which an unacknowledged record behind a seek counts as abandoned.
+    patience: Duration,
+    open: OpenRecords,
     slots: BTreeMap<TopicPartition, Slot>,
     /// Partitions with chunks and without a stream, in the order in which they are served.
     ready: VecDeque<TopicPartition>,
@@ -155,6 +166,8 @@ impl Positions {
         Positions {
             reset,
             acknowledged_singly: false,
+            patience: Duration::MAX,
+            open: OpenRecords::default(),
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
             errors: VecDeque::new(),
@@ -167,8 +180,9 @@ impl Positions {
         }
     }
 
-    pub(crate) fn acknowledged_singly(mut self, singly: bool) -> Self {
+    pub(crate) fn acknowledged_singly(mut self, singly: bool, patience: Duration) -> Self {
         self.acknowledged_singly = singly;
+        self.patience = patience;
         self
     }
 
@@ -195,10 +209,12 @@ impl Positions {
                     in_group: committed,
                     is_new: false,
                     is_seeking: false,
+                    deferred_seek: None,
+                    skip_cause: None,
                     looked_up_for: None,
                     stream: None,
                     busy: false,
-                    progress: Progress::new(-1, -1, self.acknowledged_singly),
+                    progress: Progress::assigned(self.open.entry(&tp), self.acknowledged_singly),
                     fetch_offset: -1,
                     fetch_epoch: -1,
                     epochs: VecDeque::new(),
@@ -214,6 +230,8 @@ impl Positions {
                 },
             );
             if !committed {
+                // Without a group there is no commit to hold back.
+                self.slots[&tp].progress.records().acknowledge_before(i64::MAX);
                 self.no_offset(&tp);
             }
         }
@@ -228,6 +246,7 @@ impl Positions {
         for tp in partitions {
             self.drop_chunks(tp);
             self.released_uncommitted |= self.slots.remove(tp).is_some_and(|slot| slot.progress.is_ahead());
+            self.open.update(&tp.topic, tp.partition, |records| records.unassign());
         }
     }
 
@@ -240,7 +259,8 @@ impl Positions {
         tracing::warn!(partition = %tp, "the topic was deleted and created again; reading the new one");
         self.fetch_from(tp, -1, -1);
         let slot = self.slots.get_mut(tp).expect("found above");
-        slot.progress = Progress::new(-1, -1, self.acknowledged_singly);
+        slot.progress = Progress::assigned(self.open.entry(tp), self.acknowledged_singly);
+        slot.progress.records().truncate(0);
         (slot.state, slot.topic, slot.is_new) = (ReadState::NeedsCommittedOffset, None, true);
         (slot.high_watermark, slot.log_start, slot.hot) = (-1, -1, false);
         slot.epochs.clear();
@@ -293,11 +313,7 @@ impl Positions {
             // The seek refers to the topic that has the name now, whichever it is.
             slot.topic = None;
         }
-        slot.is_seeking = true;
-        match to {
-            OffsetSpec::Offset(offset) => self.start_at(tp, offset, -1),
-            spec => self.unresolve(tp, spec),
-        }
+        self.seek_with_epoch(tp, to, -1);
         true
     }
 
@@ -307,8 +323,53 @@ impl Positions {
         if !self.slots.contains_key(tp) {
             return false;
         }
-        self.start_at(tp, offset, epoch);
+        self.seek_with_epoch(tp, OffsetSpec::Offset(offset), epoch);
         true
+    }
+
+    fn seek_with_epoch(&mut self, tp: &TopicPartition, to: OffsetSpec, epoch: i32) {
+        let slot = self.slots.get_mut(tp).expect("the caller checked");
+        slot.is_seeking = true;
+        if let OffsetSpec::Offset(offset) = to {
+            slot.progress.records().give_back(offset);
+        }
+        let has_open_records = slot.progress.records().first().is_some();
+        if has_open_records && matches!(slot.state, ReadState::NeedsCommittedOffset) {
+            slot.deferred_seek = Some((to, epoch));
+        } else {
+            self.move_to(tp, to, epoch);
+        }
+    }
+
+    fn move_to(&mut self, tp: &TopicPartition, to: OffsetSpec, epoch: i32) {
+        match to {
+            OffsetSpec::Offset(offset) => self.start_at(tp, offset, epoch),
+            spec => self.unresolve(tp, spec),
+        }
+    }
+
+    /// Carries out the seek that has waited for the group's offset. Returns `false` if there is none.
+    fn finish_deferred_seek(&mut self, tp: &TopicPartition) -> bool {
+        let slot = self.slots.get_mut(tp).expect("the caller checked");
+        let Some((to, epoch)) = slot.deferred_seek.take() else { return false };
+        self.move_to(tp, to, epoch);
+        true
+    }
+
+    /// Moves the position to `offset` for the reset policy, and notes the offsets in between as skipped.
+    fn skip_to(&mut self, tp: &TopicPartition, offset: i64, cause: Error) {
+        let skipped_from = self.slots[tp].progress.clone();
+        self.start_at(tp, offset, -1);
+        let offsets = skipped_from.position()..offset;
+        if !offsets.is_empty() {
+            skipped_from.records().skip(LostProgress { partition: tp.clone(), offsets, cause });
+        }
+    }
+
+    /// Returns the open record from `offset` on at which reading continues, because `Latest` would leave it behind.
+    fn open_record_before_reset(&self, tp: &TopicPartition, offset: i64) -> Option<i64> {
+        let first = self.slots[tp].progress.records().first_earlier_from(offset);
+        first.filter(|_| self.reset == AutoOffsetReset::Latest)
     }
 
     /// Moves the position to `offset`.
@@ -337,6 +398,7 @@ impl Positions {
         slot.failures = 0;
         slot.error = None;
         slot.is_seeking = false;
+        slot.deferred_seek = None;
         (slot.fetch_offset, slot.fetch_epoch) = (offset, epoch);
         slot.epochs.retain(|(_, from)| *from < offset);
     }
@@ -347,6 +409,8 @@ impl Positions {
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.incarnation = incarnation;
         slot.state = ReadState::NeedsLookup(spec);
+        slot.deferred_seek = None;
+        slot.skip_cause = None;
         slot.error = None;
         slot.busy = false;
         slot.retry_at = None;
@@ -377,6 +441,9 @@ impl Positions {
     /// assigned.
     pub(crate) fn position(&self, tp: &TopicPartition) -> Option<i64> {
         let slot = self.slots.get(tp)?;
+        if let Some((OffsetSpec::Offset(offset), _)) = slot.deferred_seek {
+            return slot.error.is_none().then_some(offset);
+        }
         slot.is_readable().then(|| slot.progress.position())
     }
 
@@ -389,23 +456,29 @@ impl Positions {
         })
     }
 
-    /// Marks the record at this offset as processed.
-    pub(crate) fn acknowledge(&self, tp: &TopicPartition, offset: i64) {
-        if let Some(slot) = self.slots.get(tp) {
-            slot.progress.acknowledge(offset);
-        }
+    /// Marks a record as processed, also if its partition is not assigned at the moment.
+    pub(crate) fn acknowledge(&mut self, record: &ConsumerRecord) {
+        self.open
+            .update(&record.topic, record.partition, |records| records.acknowledge(RecordId::of(record)));
+    }
+
+    /// Like [`acknowledge`](Self::acknowledge), for the record at this offset.
+    pub(crate) fn acknowledge_offset(&mut self, tp: &TopicPartition, offset: i64) {
+        self.open.update(&tp.topic, tp.partition, |records| records.acknowledge_offset(offset));
     }
 
     /// Marks the records before `next` as processed, as far as they were handed out. This acknowledges them.
-    pub(crate) fn consume_to(&self, tp: &TopicPartition, next: &OffsetAndMetadata) {
+    pub(crate) fn consume_to(&mut self, tp: &TopicPartition, next: &OffsetAndMetadata) {
+        self.open.update(&tp.topic, tp.partition, |records| records.acknowledge_before(next.offset));
         if let Some(slot) = self.slots.get(tp) {
             let epoch = next.leader_epoch.unwrap_or_else(|| slot.epoch_before(next.offset));
-            slot.progress.forget_unacknowledged(0..next.offset.max(0));
             slot.progress.consume_to(next.offset, epoch);
-            if self.acknowledged_singly {
-                slot.progress.consume();
-            }
         }
+    }
+
+    /// Takes the offsets that the reset policy has skipped.
+    pub(crate) fn take_skipped(&mut self) -> Vec<LostProgress> {
+        self.open.take_skipped()
     }
 
     // ---- handing out ----
@@ -496,6 +569,7 @@ impl Positions {
     /// Notes the id of the topic that a response is about. If it has changed, only a seek keeps its meaning.
     pub(crate) fn read_from(&mut self, tp: &TopicPartition, incarnation: u64, topic: TopicId) {
         let Some(slot) = self.current(tp, incarnation) else { return };
+        slot.progress.records().read_from(topic);
         if slot.topic.replace(topic).is_some_and(|read| read != topic) && !slot.is_seeking {
             self.restart_on_new_topic(tp, incarnation);
         }
@@ -508,7 +582,12 @@ impl Positions {
         incarnation: u64,
         offset: Option<&OffsetAndMetadata>,
     ) {
-        if self.current(tp, incarnation).is_none() {
+        let Some(slot) = self.current(tp, incarnation) else { return };
+        if let Some(offset) = offset {
+            // Holding commits back for these records would move the group back.
+            slot.progress.records().acknowledge_before(offset.offset);
+        }
+        if self.finish_deferred_seek(tp) {
             return;
         }
         match offset {
@@ -523,7 +602,10 @@ impl Positions {
 
     /// Handles a partition that was added after the group began, and later than `since_ms`.
     pub(crate) fn added_since(&mut self, tp: &TopicPartition, incarnation: u64, since_ms: i64) {
-        if self.current(tp, incarnation).is_some() && !self.return_to_start(tp) {
+        if self.current(tp, incarnation).is_some()
+            && !self.finish_deferred_seek(tp)
+            && !self.return_to_start(tp)
+        {
             tracing::info!(partition = %tp, "partition added while the group was absent; reading its first records");
             self.unresolve(tp, OffsetSpec::Timestamp(since_ms));
         }
@@ -543,10 +625,15 @@ impl Positions {
     }
 
     pub(crate) fn looked_up(&mut self, tp: &TopicPartition, incarnation: u64, offset: i64) {
-        if let Some(slot) = self.current(tp, incarnation)
-            && let ReadState::NeedsLookup(spec) = slot.state
-        {
-            self.start_for(tp, spec, offset);
+        let Some(slot) = self.current(tp, incarnation) else { return };
+        let ReadState::NeedsLookup(spec) = slot.state else { return };
+        if spec == OffsetSpec::Earliest {
+            // Open records that were to be read again may have been deleted.
+            slot.progress.records().forget_earlier(slot.progress.position()..offset);
+        }
+        match slot.skip_cause.take() {
+            Some(cause) => self.skip_to(tp, offset, cause),
+            None => self.start_for(tp, spec, offset),
         }
     }
 

@@ -2,7 +2,7 @@
 //! records of each partition for which the group has no offset.
 
 use super::{Positions, ReadState, Slot};
-use crate::consumer::progress::{AutoOffsetReset, Progress};
+use crate::consumer::progress::AutoOffsetReset;
 use crate::types::{TopicId, TopicPartition};
 
 /// Partitions, each with the id of its topic and the first offset that is not processed.
@@ -25,7 +25,7 @@ impl Positions {
         for (tp, topic, offset) in last.0 {
             if let Some(slot) = self.slots.get_mut(&tp) {
                 slot.topic = Some(topic);
-                slot.progress = Progress::new(offset, -1, self.acknowledged_singly);
+                slot.progress = slot.progress.moved_to(offset, -1);
             }
         }
     }

@@ -46,13 +46,12 @@ impl Positions {
         }
     }
 
-    /// Continues a rewound partition, for which the group has no offset, where reading began. The reset policy could
-    /// skip the records of the aborted transaction. Returns `false` for other partitions.
+    /// Continues a partition for which the group has no offset: where reading began if it was rewound, or at its first
+    /// open record. The reset policy could skip these records. Returns `false` for other partitions.
     pub(super) fn return_to_start(&mut self, tp: &TopicPartition) -> bool {
-        let start = self.slots[tp].progress.start();
-        if start >= 0 {
-            self.start_at(tp, start, -1);
-        }
-        start >= 0
+        let rewound = Some(self.slots[tp].progress.start()).filter(|start| *start >= 0);
+        let Some(start) = rewound.or_else(|| self.open_record_before_reset(tp, 0)) else { return false };
+        self.start_at(tp, start, -1);
+        true
     }
 }

@@ -1,17 +1,20 @@
 //! Progress in a partition, and the values that [`super::positions`] exchanges with the fetcher and the
 //! application's side.
 
+use super::open_records::{PartitionRecords, RecordId};
 use crate::isolation::AbortedTransactions;
 use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
-use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// Start in a partition without a valid position, because no offset was committed or the offset is no longer
-/// in the log.
+/// in the log. [`take_lost_progress`](super::ConsumerHandle::take_lost_progress) returns the offsets that `Earliest` or
+/// `Latest` skips after records were deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum AutoOffsetReset {
     /// Start at the first record in the log.
@@ -44,7 +47,8 @@ pub(crate) struct Progress {
     position: AtomicI64,
     /// Leader epoch of the record before `position`; -1 if unknown.
     position_epoch: AtomicI32,
-    /// Only grows, because the application's calls and the background tasks may raise it at the same time.
+    /// Only grows, because the application's calls and the background tasks may raise it at the same time. Unused if
+    /// records are acknowledged one by one.
     consumed: AtomicI64,
     /// Leader epoch for commits of `consumed`. Epochs grow with offsets, so it is never older than that of
     /// the record before `consumed`. A newer epoch does no harm. With an older one the leader would report a
@@ -52,65 +56,18 @@ pub(crate) struct Progress {
     consumed_epoch: AtomicI32,
     /// The offset that the group has committed as far as this consumer knows; -1 if unknown.
     committed: AtomicI64,
-    /// Value of [`UnacknowledgedRecords::moves`] while this is the partition's current progress.
+    /// Value of [`PartitionRecords::moves`] while this is the partition's current progress.
     moves: u64,
-    assignment: Arc<AssignmentState>,
+    /// Whether records count as processed when they are acknowledged one by one.
+    acknowledged_singly: bool,
+    records: Arc<Mutex<PartitionRecords>>,
 }
-
-/// The part of a partition's progress that lasts as long as its assignment. A seek replaces the [`Progress`], and
-/// keeps this.
-#[derive(Debug)]
-struct AssignmentState {
-    /// The group's last known commit or, without one, the first position; -1 while that is looked up.
-    stored: AtomicI64,
-    /// The offset that `commit_async` has last accepted; -1 for none.
-    requested: AtomicI64,
-    /// `None` unless records are acknowledged one by one.
-    unacknowledged: Option<Mutex<UnacknowledgedRecords>>,
-}
-
-/// The records that were handed out and not acknowledged. `consumed` never passes one of them.
-#[derive(Debug, Default)]
-struct UnacknowledgedRecords {
-    /// Number of times that the position was moved.
-    moves: u64,
-    /// Offset after the last record that was unacknowledged at the last move. No later record can be left behind.
-    end_at_move: i64,
-    offsets: BTreeMap<i64, PendingRecord>,
-}
-
-/// A record that waits for its acknowledgement.
-#[derive(Debug, Default)]
-struct PendingRecord {
-    /// Value of [`UnacknowledgedRecords::moves`] when the record was last handed out.
-    moves: u64,
-    /// The record's own copy of its topic's name, which lives as long as the application has the record or a clone.
-    /// Nothing else tells a record that a seek was meant to skip from one that another worker is processing. `None`
-    /// after a seek to the record, with which the application gives it back.
-    topic: Option<Weak<str>>,
-}
-
-impl PendingRecord {
-    fn is_in_progress(&self) -> bool {
-        self.topic.as_ref().is_some_and(|topic| topic.strong_count() > 0)
-    }
-}
-
-impl UnacknowledgedRecords {
-    fn first(&self) -> Option<i64> {
-        self.offsets.first_key_value().map(|(offset, _)| *offset)
-    }
-}
-
-/// Maximum number of unacknowledged records of one partition. Beyond it the stream reports an error, as the
-/// application seems to forget to acknowledge them.
-pub(crate) const UNACKNOWLEDGED_MAX: usize = 100_000;
 
 /// The outcome of [`Progress::hand_out_record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandOutResult {
     Done,
-    /// The record is handed out, and exceeds [`UNACKNOWLEDGED_MAX`].
+    /// The record is handed out, and exceeds [`UNACKNOWLEDGED_MAX`](super::open_records::UNACKNOWLEDGED_MAX).
     TooMany,
     /// Another task has just moved the position. The record must not be handed out.
     Overtaken,
@@ -125,63 +82,53 @@ pub(crate) struct UncommittedRecords {
     pub(crate) processed: i64,
     /// The offset that `commit_async` has last accepted; -1 for none.
     pub(crate) requested: i64,
-    /// See [`Progress::left_behind`].
+    /// See [`PartitionRecords::left_behind`].
     pub(crate) left_behind: Option<i64>,
-    /// The first such record that is not in progress.
+    /// See [`PartitionRecords::abandoned`].
     pub(crate) abandoned: Option<i64>,
 }
 
 impl Progress {
-    /// Returns the first progress of an assignment.
-    pub(super) fn new(offset: i64, epoch: i32, acknowledged_singly: bool) -> Arc<Self> {
-        let assignment = AssignmentState {
-            stored: AtomicI64::new(offset),
-            requested: AtomicI64::new(-1),
-            unacknowledged: acknowledged_singly.then(Mutex::default),
-        };
-        Progress::within(Arc::new(assignment), 0, offset, epoch)
+    /// Returns the first progress of an assignment, which has no position yet.
+    pub(super) fn assigned(records: Arc<Mutex<PartitionRecords>>, acknowledged_singly: bool) -> Arc<Self> {
+        records.lock().assign();
+        Progress::starting_at(records, acknowledged_singly, -1, -1)
     }
 
-    fn within(assignment: Arc<AssignmentState>, moves: u64, offset: i64, epoch: i32) -> Arc<Self> {
+    /// Returns a progress that starts at `offset`, or at an earlier open record.
+    fn starting_at(
+        records: Arc<Mutex<PartitionRecords>>,
+        acknowledged_singly: bool,
+        offset: i64,
+        epoch: i32,
+    ) -> Arc<Self> {
+        let mut locked = records.lock();
+        locked.note_move();
+        let moves = locked.moves();
+        let start = locked.first().map_or(offset, |first| first.min(offset));
+        drop(locked);
         Arc::new(Progress {
-            start: offset,
+            start,
             position: AtomicI64::new(offset),
             position_epoch: AtomicI32::new(epoch),
             consumed: AtomicI64::new(offset),
             consumed_epoch: AtomicI32::new(epoch),
             committed: AtomicI64::new(-1),
             moves,
-            assignment,
+            acknowledged_singly,
+            records,
         })
-    }
-
-    /// Returns the progress that replaces this one. It starts at `offset`, or at an earlier unacknowledged record.
-    fn successor(&self, offset: i64, epoch: i32) -> Arc<Self> {
-        let assignment = self.assignment.clone();
-        let Some(unacknowledged) = &self.assignment.unacknowledged else {
-            return Progress::within(assignment, 0, offset, epoch);
-        };
-        let mut unacknowledged = unacknowledged.lock();
-        unacknowledged.moves += 1;
-        unacknowledged.end_at_move = unacknowledged.offsets.last_key_value().map_or(0, |(last, _)| last + 1);
-        let start = unacknowledged.first().map_or(offset, |first| first.min(offset));
-        Progress::within(assignment, unacknowledged.moves, start, epoch)
     }
 
     /// Returns the progress for reading on at `offset`.
     pub(super) fn moved_to(&self, offset: i64, epoch: i32) -> Arc<Self> {
-        if self.assignment.stored.load(Ordering::Relaxed) < 0 {
-            self.assignment.stored.store(offset, Ordering::Relaxed);
+        let mut records = self.records();
+        if offset >= 0 {
+            records.stored.get_or_insert(offset);
         }
-        self.assignment.requested.fetch_min(offset, Ordering::Relaxed);
-        if let Some(unacknowledged) = &self.assignment.unacknowledged
-            && let Some(pending) = unacknowledged.lock().offsets.get_mut(&offset)
-        {
-            pending.topic = None;
-        }
-        let moved = self.successor(offset, epoch);
-        moved.hand_out(offset, epoch);
-        moved
+        records.requested = records.requested.min(Some(offset));
+        drop(records);
+        Progress::starting_at(self.records.clone(), self.acknowledged_singly, offset, epoch)
     }
 
     /// Returns a copy in which only the processed or committed records count as handed out.
@@ -190,16 +137,21 @@ impl Progress {
         let committed = self.committed().min(position);
         let (offset, epoch) =
             if committed > self.consumed().0 { (committed, epoch) } else { self.consumed() };
-        let copy = self.successor(self.start, epoch);
+        let copy = Progress::starting_at(self.records.clone(), self.acknowledged_singly, self.start, epoch);
         copy.hand_out(offset, epoch);
         copy.consume();
         copy.committed_to(self.committed());
         copy
     }
 
-    /// Whether both belong to the same assignment of a partition.
-    pub(super) fn shares_tenure(&self, other: &Progress) -> bool {
-        Arc::ptr_eq(&self.assignment, &other.assignment)
+    /// Locks the partition's open records.
+    pub(super) fn records(&self) -> MutexGuard<'_, PartitionRecords> {
+        self.records.lock()
+    }
+
+    /// Like [`records`](Self::records), if the partition has been assigned ever since this progress began.
+    pub(super) fn records_if_assigned(&self) -> Option<MutexGuard<'_, PartitionRecords>> {
+        Some(self.records()).filter(|records| records.is_assigned_since(self.moves))
     }
 
     pub(crate) fn position(&self) -> i64 {
@@ -220,8 +172,14 @@ impl Progress {
         (self.position(), self.position_epoch.load(Ordering::Relaxed))
     }
 
-    /// Returns `consumed` and the leader epoch of the record before it.
+    /// Returns the offset before which all records are processed, and a leader epoch for its commit.
     pub(super) fn consumed(&self) -> (i64, i32) {
+        if self.acknowledged_singly {
+            // The lock keeps a record from being handed out between the two reads.
+            let records = self.records();
+            let (position, epoch) = self.handed_out();
+            return (records.first().map_or(position, |first| first.min(position)), epoch);
+        }
         (self.consumed.load(Ordering::Acquire), self.consumed_epoch.load(Ordering::Relaxed))
     }
 
@@ -230,52 +188,32 @@ impl Progress {
         self.position.store(next, Ordering::Release);
     }
 
-    pub(crate) fn hand_out_record(&self, record: &mut ConsumerRecord) -> HandOutResult {
-        let offset = record.offset;
-        let epoch = record.leader_epoch;
-        let Some(unacknowledged) = &self.assignment.unacknowledged else {
-            self.hand_out(offset + 1, epoch);
-            return HandOutResult::Done;
-        };
-        let mut unacknowledged = unacknowledged.lock();
-        if unacknowledged.moves != self.moves {
+    #[inline]
+    pub(crate) fn hand_out_record(&self, record: &ConsumerRecord) -> HandOutResult {
+        if self.acknowledged_singly {
+            return self.open_record(RecordId::of(record));
+        }
+        self.hand_out(record.offset + 1, record.leader_epoch);
+        HandOutResult::Done
+    }
+
+    fn open_record(&self, id: RecordId) -> HandOutResult {
+        let mut records = self.records();
+        if records.moves() != self.moves {
             return HandOutResult::Overtaken;
         }
-        let pending = unacknowledged.offsets.entry(offset).or_default();
-        // A worker may still have an earlier delivery of the record.
-        let earlier = pending.topic.as_ref().and_then(Weak::upgrade);
-        record.topic = earlier.unwrap_or_else(|| Arc::from(&*record.topic));
-        *pending = PendingRecord { moves: self.moves, topic: Some(Arc::downgrade(&record.topic)) };
-        self.hand_out(offset + 1, epoch);
-        if unacknowledged.offsets.len() > UNACKNOWLEDGED_MAX {
-            HandOutResult::TooMany
-        } else {
-            HandOutResult::Done
-        }
+        let has_room = records.hand_out(self.position(), id);
+        self.hand_out(id.offset + 1, id.leader_epoch);
+        if has_room { HandOutResult::Done } else { HandOutResult::TooMany }
     }
 
-    pub(super) fn acknowledge(&self, offset: i64) {
-        if let Some(unacknowledged) = &self.assignment.unacknowledged {
-            unacknowledged.lock().offsets.remove(&offset);
-            self.consume();
+    /// Moves the position over offsets that have no record to hand out.
+    pub(crate) fn pass_to(&self, next: i64, epoch: i32) {
+        let mut records = self.records();
+        if records.moves() == self.moves {
+            records.forget_earlier(self.position()..next);
         }
-    }
-
-    /// Stops waiting for the acknowledgements of these records.
-    pub(super) fn forget_unacknowledged(&self, offsets: Range<i64>) {
-        let Some(unacknowledged) = &self.assignment.unacknowledged else { return };
-        let mut unacknowledged = unacknowledged.lock();
-        while let Some((&offset, _)) = unacknowledged.offsets.range(offsets.clone()).next() {
-            unacknowledged.offsets.remove(&offset);
-        }
-    }
-
-    /// Returns the first unacknowledged record that the position was moved past, so that it is not handed out again.
-    /// Only records that match `of` count.
-    fn left_behind(&self, of: fn(&PendingRecord) -> bool) -> Option<i64> {
-        let unacknowledged = self.assignment.unacknowledged.as_ref()?.lock();
-        let mut before = unacknowledged.offsets.range(..self.position().min(unacknowledged.end_at_move));
-        before.find(|(_, pending)| pending.moves != self.moves && of(pending)).map(|(offset, _)| *offset)
+        self.hand_out(next, epoch);
     }
 
     /// Marks the records before `next` as processed, as far as they were handed out.
@@ -288,28 +226,34 @@ impl Progress {
         self.consumed.fetch_max(next, Ordering::Release);
     }
 
-    /// Marks everything that was handed out as processed, up to the first unacknowledged record.
+    /// Marks everything that was handed out as processed, unless records are acknowledged one by one.
     pub(crate) fn consume(&self) {
-        let unacknowledged = self.assignment.unacknowledged.as_ref().map(Mutex::lock);
-        let (next, epoch) = self.handed_out();
-        let first = unacknowledged.and_then(|unacknowledged| unacknowledged.first());
-        self.consume_to(first.unwrap_or(next), epoch);
+        if !self.acknowledged_singly {
+            let (next, epoch) = self.handed_out();
+            self.consume_to(next, epoch);
+        }
     }
 
     /// Notes that `offset` is now the group's offset.
     pub(super) fn stored_at(&self, offset: i64) {
         self.committed_to(offset);
-        self.assignment.stored.store(offset, Ordering::Relaxed);
+        if let Some(mut records) = self.records_if_assigned() {
+            records.stored = Some(offset);
+        }
     }
 
-    pub(super) fn uncommitted(&self) -> UncommittedRecords {
-        let stored = self.assignment.stored.load(Ordering::Relaxed).max(0);
+    /// `patience` is the time after which a record behind a seek counts as abandoned.
+    pub(super) fn uncommitted(&self, patience: Duration) -> UncommittedRecords {
+        let processed = self.consumed().0;
+        let records = self.records();
+        let position = self.position();
+        let stored = records.stored.unwrap_or(0);
         UncommittedRecords {
-            offsets: stored..self.position().max(stored),
-            processed: self.consumed().0,
-            requested: self.assignment.requested.load(Ordering::Relaxed),
-            left_behind: self.left_behind(|_| true),
-            abandoned: self.left_behind(|pending| !pending.is_in_progress()),
+            offsets: stored..position.max(stored),
+            processed,
+            requested: records.requested.unwrap_or(-1),
+            left_behind: records.left_behind(position),
+            abandoned: records.abandoned(position, patience),
         }
     }
 
@@ -346,16 +290,25 @@ impl Commit {
 
     /// Notes that the application counts on this commit, without waiting for it.
     pub(super) fn requested(&self) {
-        if let Some(progress) = &self.progress {
-            progress.assignment.requested.store(self.position.offset, Ordering::Relaxed);
+        if let Some(mut records) = self.records() {
+            records.requested = Some(self.position.offset);
         }
     }
 
     /// Notes that the application has chosen this offset, also if it has requested a later one before.
     pub(super) fn chosen(&self) {
-        if let Some(progress) = &self.progress {
-            progress.assignment.requested.fetch_min(self.position.offset, Ordering::Relaxed);
+        if let Some(mut records) = self.records() {
+            records.requested = records.requested.min(Some(self.position.offset));
         }
+    }
+
+    /// Whether the partition has been assigned ever since this commit was made.
+    pub(super) fn is_owned(&self) -> bool {
+        self.records().is_some()
+    }
+
+    fn records(&self) -> Option<MutexGuard<'_, PartitionRecords>> {
+        self.progress.as_ref()?.records_if_assigned()
     }
 
     /// Notes that the group may have the offset: an automatic commit may repeat it, but not go back.

@@ -7,6 +7,7 @@ use crate::types::OffsetSpec;
 use async_trait::async_trait;
 use proptest::prelude::*;
 use proptest::sample::Index;
+use std::collections::BTreeSet;
 use strandline_effort::quick_or_whole;
 use tokio::time::sleep;
 
@@ -15,8 +16,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(40);
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// Polls, and keeps the records as a worker does, or drops them.
-    Poll(usize, bool),
+    Poll(usize),
     Acknowledge(usize, Index),
     AcknowledgeAll(usize),
     Seek(usize, OffsetSpec),
@@ -44,7 +44,7 @@ fn action() -> impl Strategy<Value = Action> {
         Just(Action::Expel)
     ];
     prop_oneof![
-        6 => (1..8_usize, any::<bool>()).prop_map(|(max, keeps)| Action::Poll(max, keeps)),
+        6 => (1..8_usize).prop_map(Action::Poll),
         6 => (partition(), any::<Index>()).prop_map(|(partition, index)| Action::Acknowledge(partition, index)),
         1 => partition().prop_map(Action::AcknowledgeAll),
         2 => (partition(), target).prop_map(|(partition, to)| Action::Seek(partition, to)),
@@ -59,10 +59,10 @@ fn action() -> impl Strategy<Value = Action> {
 struct PartitionModel {
     position: i64,
     is_paused: bool,
-    /// The unacknowledged records, and whether there was a seek since each was handed out.
+    /// The unacknowledged records, and whether the position has moved since each was handed out.
     pending: BTreeMap<i64, bool>,
-    /// The records that were kept, and not given back with a seek.
-    in_progress: BTreeMap<i64, ConsumerRecord>,
+    /// The records that a seek has asked for, and that were not handed out since.
+    given_back: BTreeSet<i64>,
 }
 
 impl PartitionModel {
@@ -80,7 +80,7 @@ impl PartitionModel {
 
     fn abandoned(&self) -> Option<i64> {
         let behind = self.pending.range(..self.position).filter(|(_, sought)| **sought);
-        behind.map(|(offset, _)| *offset).find(|offset| !self.in_progress.contains_key(offset))
+        behind.map(|(offset, _)| *offset).find(|offset| self.given_back.contains(offset))
     }
 }
 
@@ -108,7 +108,7 @@ struct Run {
 impl Run {
     async fn apply(&mut self, action: Action) {
         match action {
-            Action::Poll(max, keeps) => self.poll(max, keeps).await,
+            Action::Poll(max) => self.poll(max).await,
             Action::Acknowledge(partition, index) => {
                 if let Some(offset) = self.model[partition].pick(index) {
                     self.model[partition].pending.remove(&offset);
@@ -155,7 +155,7 @@ impl Run {
         self.check_commits();
     }
 
-    async fn poll(&mut self, max: usize, keeps: bool) {
+    async fn poll(&mut self, max: usize) {
         let records = self.consumer.poll(max, Duration::from_millis(100)).await.unwrap();
         let has_records = self.model.iter().any(|model| !model.is_paused && model.position < END);
         assert_eq!(!records.is_empty(), has_records);
@@ -163,12 +163,8 @@ impl Run {
             let model = &mut self.model[record.partition as usize];
             assert!(!model.is_paused);
             assert_eq!(record.offset, model.position);
-            if model.pending.insert(record.offset, false).is_none() {
-                model.in_progress.remove(&record.offset);
-            }
-            if keeps {
-                model.in_progress.insert(record.offset, record);
-            }
+            model.pending.insert(record.offset, false);
+            model.given_back.remove(&record.offset);
             model.position += 1;
         }
     }
@@ -182,7 +178,9 @@ impl Run {
             OffsetSpec::Latest => END,
             _ => 0,
         };
-        model.in_progress.remove(&model.position);
+        if let OffsetSpec::Offset(offset) = to {
+            model.given_back.insert(offset);
+        }
     }
 
     fn set_paused(&self, partition: usize, on: bool) {
@@ -214,7 +212,9 @@ impl Run {
         self.check_commits();
         for partition in 0..2 {
             if releases {
-                self.model[partition].pending.clear();
+                let model = &mut self.model[partition];
+                model.pending = model.pending.split_off(&model.position);
+                model.pending.values_mut().for_each(|sought| *sought = true);
             }
             self.set_paused(partition, self.model[partition].is_paused);
         }
