@@ -1,6 +1,8 @@
-//! Deleted records leave a line in the log of their leader.
+//! Deleted records leave a line in the log of their leader, and consumers say which records they have skipped.
 
-use crate::common::{SingleNode, wait_for};
+use crate::common::http::{get, post};
+use crate::common::{Gateway, SingleNode, assert_says, wait_for};
+use serde_json::{Value, json};
 use strandline_client::{Record, TopicPartition};
 
 #[tokio::test]
@@ -43,4 +45,39 @@ async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
             log.lines().any(|line| parts.iter().all(|part| line.contains(part)))
         });
     }
+}
+
+#[test]
+fn commands_and_polls_name_the_records_that_a_group_skips() {
+    let node = SingleNode::start(&[]);
+    let cli = &node.cli;
+    cli.ok(&["topic", "create", "t", "--partitions", "1"]);
+    cli.produce_ok(&["t"], "a\nb\nc\n");
+    for group in ["text", "json", "http"] {
+        cli.ok(&["consume", "t", "--group", group, "--from", "earliest", "--max-messages", "1"]);
+    }
+    cli.ok(&["topic", "purge", "t"]);
+    cli.produce_ok(&["t"], "d\n");
+
+    let text = cli.run(&["consume", "t", "--group", "text", "--from", "earliest", "--exit-at-end"]);
+    assert!(text.status.success());
+    assert_eq!(text.stdout, b"d\n");
+    assert_says(&String::from_utf8_lossy(&text.stderr), &["warning: offsets 1 to 2 of t-0 were skipped"]);
+
+    let json = cli.run(&["consume", "t", "--group", "json", "--from", "latest", "--exit-at-end", "--json"]);
+    assert!(json.status.success() && json.stdout.is_empty());
+    let warning: Value = serde_json::from_slice(&json.stderr).unwrap();
+    assert_eq!([&warning["from"], &warning["to"], &warning["skipped"]], [&json!(1), &json!(4), &json!(true)]);
+
+    let gateway = Gateway::start(&cli.bootstrap);
+    let join = r#"{"topics":["t"],"autoOffsetReset":"earliest"}"#;
+    let joined = post(&gateway.address, "/v1/groups/http/consumers", join).expect(201);
+    let records = format!("{}/records?wait_ms=1000", joined["path"].as_str().unwrap());
+    let mut polled = Value::Null;
+    wait_for("the skipped events", || {
+        polled = get(&gateway.address, &records).expect(200);
+        polled.get("skipped").is_some()
+    });
+    assert_eq!([&polled["skipped"][0]["from"], &polled["skipped"][0]["to"]], [1, 3]);
+    assert_eq!(polled.get("uncommitted"), None);
 }

@@ -324,6 +324,11 @@ async fn read(
                 continue;
             }
         };
+        for lost in consumer.take_lost_progress() {
+            if matches!(lost.cause.kind(), ErrorKind::OffsetOutOfRange { .. }) {
+                group.failed(&lost.cause);
+            }
+        }
         match consumer.membership() {
             Some((_, generation)) => {
                 present.get_or_insert_with(|| MemberGuard::new(group));

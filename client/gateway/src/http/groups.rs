@@ -18,9 +18,11 @@ use axum::response::{IntoResponse, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use strandline_client::{
-    AclResource, AutoOffsetReset, Consumer, ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicPartition,
+    AclResource, AutoOffsetReset, Consumer, ConsumerRecord, ErrorKind, OffsetAndMetadata, OffsetSpec,
+    TopicPartition,
 };
 use strandline_limits::Position;
 use strandline_operations::preview::{self, Preview};
@@ -176,6 +178,10 @@ struct PollResponse<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     uncommitted: Option<Vec<UncommittedEvents>>,
+    /// Events that `autoOffsetReset` has skipped, because events were deleted before they were read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    skipped: Option<Vec<SkippedEvents>>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -189,19 +195,41 @@ struct UncommittedEvents {
     cause: String,
 }
 
-/// Takes the events that the consumer has lost since the last call, if there are any.
-fn take_uncommitted(consumer: &Consumer) -> Option<Vec<UncommittedEvents>> {
-    let mut all = Vec::new();
-    for lost in consumer.take_lost_progress().into_iter().filter(|lost| !lost.offsets.is_empty()) {
-        all.push(UncommittedEvents {
-            topic: lost.partition.topic.to_string(),
-            partition: lost.partition.partition,
-            from: lost.offsets.start,
-            to: lost.offsets.end,
-            cause: lost.cause.to_string(),
-        });
+#[derive(Serialize, ToSchema)]
+struct SkippedEvents {
+    topic: String,
+    partition: i32,
+    /// Offset of the first event.
+    from: i64,
+    /// Offset after the last event.
+    to: i64,
+    cause: String,
+}
+
+impl<'a> PollResponse<'a> {
+    /// Adds the events that the consumer has lost since the last response.
+    fn new(events: Records<'a>, consumer: &Consumer) -> Self {
+        let mut response = PollResponse { events, uncommitted: None, skipped: None };
+        for lost in consumer.take_lost_progress().into_iter().filter(|lost| !lost.offsets.is_empty()) {
+            let topic = lost.partition.topic.to_string();
+            let partition = lost.partition.partition;
+            let Range { start: from, end: to } = lost.offsets;
+            let cause = lost.cause.to_string();
+            if matches!(lost.cause.kind(), ErrorKind::OffsetOutOfRange { .. }) {
+                response.skipped.get_or_insert_default().push(SkippedEvents {
+                    topic,
+                    partition,
+                    from,
+                    to,
+                    cause,
+                });
+            } else {
+                let events = UncommittedEvents { topic, partition, from, to, cause };
+                response.uncommitted.get_or_insert_default().push(events);
+            }
+        }
+        response
     }
-    Some(all).filter(|all| !all.is_empty())
 }
 
 pub(super) fn check_group(group: &str) -> Result<(), Problem> {
@@ -396,7 +424,8 @@ pub(super) fn encoded(text: &str) -> String {
 /// Read the next events of a consumer
 ///
 /// Each poll continues after the previous one, even if its response was lost. If the consumer has given up a
-/// partition with events that were not committed, `uncommitted` lists them.
+/// partition with events that were not committed, `uncommitted` lists them. If events were deleted before the consumer
+/// read them, `skipped` lists the offsets that it has left out.
 ///
 /// While an error keeps a partition from being read, each poll without events fails with that error. The consumer
 /// continues by itself when a missing permission is granted. After other errors, leave the group and join it again.
@@ -429,7 +458,7 @@ pub(crate) async fn poll(
             let (records, decoded) = gather(&instance, consumer, most, wait, decoder).await?;
             decompression::offload_if_large(&records).await;
             let events = Records { records: &records, decoded: &decoded, place: true };
-            let body = json(&PollResponse { events, uncommitted: take_uncommitted(consumer) });
+            let body = json(&PollResponse::new(events, consumer));
             if !records.is_empty() {
                 let is_full = records.len() == max || body.len() >= most.1;
                 let position = if is_full { Position::Behind } else { Position::Tail };

@@ -20,6 +20,7 @@ pub mod group;
 #[cfg(feature = "ingest")]
 pub mod ingest;
 pub mod link;
+mod lost_progress;
 pub mod preview;
 pub mod produce;
 pub mod queue;

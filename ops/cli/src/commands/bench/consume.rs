@@ -4,7 +4,7 @@ use super::cpu::CpuTime;
 use super::report::{LatencyHistogram, Report};
 use super::{ConsumeArgs, DRAW_EVERY, Target};
 use crate::cli::Global;
-use crate::commands::connect;
+use crate::commands::{connect, lost_progress};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use crate::signals::Signals;
@@ -42,6 +42,7 @@ pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(),
         read = reading.run(&mut consumer, begun, args.duration, out) => read?,
     }
     let seconds = begun.elapsed().as_secs_f64();
+    lost_progress::report(&consumer, out);
     consumer.close().await?;
     let ConsumeRun { records, bytes, waits, .. } = reading;
     let report = Report {

@@ -7,7 +7,7 @@ use super::report::{LatencyHistogram, Report};
 use super::sender::{Counters, Payload, SendPlan, Sender};
 use super::{DRAW_EVERY, LatencyArgs, Target, acks_name};
 use crate::cli::Global;
-use crate::commands::connect;
+use crate::commands::{connect, lost_progress};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, human_ms};
 use crate::signals::Signals;
@@ -140,6 +140,7 @@ impl Arrivals {
             }
         }
         bar.finish_and_clear();
+        lost_progress::report(&consumer, out);
         consumer.close().await?;
         Ok(self.times)
     }

@@ -10,7 +10,7 @@ mod select;
 mod tail;
 pub(super) mod writer;
 
-use super::connect;
+use super::{connect, lost_progress};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -22,7 +22,6 @@ use ends::EndOffsets;
 use select::Selector;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -150,6 +149,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
         },
         read = read(&args, &mut consumer, ends, stages, &mut writer, &is_writing, out) => read,
     };
+    let handle = consumer.handle();
     // Commits what was written and leaves the group. A second signal does not wait for that.
     let closing = async {
         match writer.offsets_after_failure() {
@@ -162,6 +162,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
         _ = signals.next() => return Err(Failure::interrupted("interrupted before the last offsets were committed")),
         closed = closing => closed,
     };
+    lost_progress::report_skipped(&handle, out);
     read?;
     Ok(closed?)
 }
@@ -335,7 +336,7 @@ async fn read(
         let room = usize::try_from(left).ok().filter(|_| is_limited);
         let most = RECORDS_AT_ONCE.min(room.unwrap_or(usize::MAX));
         let polled = consumer.poll(most, POLL_TIMEOUT).await;
-        report_repeats(consumer, out);
+        lost_progress::report(consumer, out);
         let records = match polled {
             Ok(records) => records,
             Err(error) => match error.kind() {
@@ -401,26 +402,6 @@ async fn read(
         }
     }
     Ok(())
-}
-
-/// Warns of records that were written and that the group will read again.
-fn report_repeats(consumer: &Consumer, out: Output) {
-    for lost in consumer.take_lost_progress().iter().filter(|lost| !lost.offsets.is_empty()) {
-        let text = if out.json {
-            let warning = serde_json::json!({
-                "warning": lost.to_string(),
-                "topic": &*lost.partition.topic,
-                "partition": lost.partition.partition,
-                "from": lost.offsets.start,
-                "to": lost.offsets.end,
-            });
-            warning.to_string()
-        } else {
-            format!("warning: {lost}")
-        };
-        // A lost warning is no reason for the command to fail.
-        let _ = writeln!(std::io::stderr(), "{text}");
-    }
 }
 
 fn replaced(topic: &str) -> Failure {

@@ -126,10 +126,11 @@ impl Source {
         client: &Client,
         args: &ImportArgs,
         timeout: Duration,
+        out: Output,
     ) -> Result<Snapshot, Failure> {
         let snapshot = match self {
             Source::Remote(remote) => remote.read().await?,
-            Source::Topic(name) => topic::read(client, name, timeout).await?,
+            Source::Topic(name) => topic::read(client, name, timeout, out).await?,
             Source::Directory(directory) => Snapshot::read(&LocalDirectory(directory))?.0,
         };
         Ok(match &args.context {
@@ -164,7 +165,7 @@ pub async fn export(args: &ExportArgs, global: &Global, out: Output) -> Result<(
 pub async fn import(args: &ImportArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let mut source = Source::of(args, global.timeout)?;
     let client = connect(global).await?;
-    let snapshot = source.read(&client, args, global.timeout).await?;
+    let snapshot = source.read(&client, args, global.timeout, out).await?;
     let mut importer = Importer::new(client.schemas());
     importer.check_ids(&snapshot).await?;
     let report = match args.follow {
@@ -239,7 +240,7 @@ impl Follower<'_> {
                 continue;
             }
             let round = async {
-                snapshot = source.read(self.client, self.args, self.timeout).await?;
+                snapshot = source.read(self.client, self.args, self.timeout, self.out).await?;
                 importer.copy(&snapshot).await.map_err(Failure::from)
             };
             match round.await {
@@ -255,7 +256,7 @@ impl Follower<'_> {
             }
             due = Instant::now() + FOLLOW_EVERY;
         }
-        match source.read(self.client, self.args, self.timeout).await {
+        match source.read(self.client, self.args, self.timeout, self.out).await {
             Ok(last) => snapshot = last,
             // It may have been switched off on purpose.
             Err(failure) => {

@@ -2,7 +2,9 @@
 //!
 //! Key and value of a record are JSON. The key's `keytype` says what the value sets; a record without a value removes it.
 
+use crate::commands::lost_progress;
 use crate::exit::{Exit, Failure};
+use crate::output::Output;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ struct Key {
 }
 
 /// Returns the state after the topic's last record. Fails if no record arrives for `timeout`.
-pub async fn read(client: &Client, topic: &str, timeout: Duration) -> Result<Snapshot, Failure> {
+pub async fn read(client: &Client, topic: &str, timeout: Duration, out: Output) -> Result<Snapshot, Failure> {
     let partitions = client.topic(topic).await?.partitions.len();
     if partitions != 1 {
         return Err(Failure::usage(format_args!(
@@ -64,6 +66,7 @@ pub async fn read(client: &Client, topic: &str, timeout: Duration) -> Result<Sna
             ));
         }
     }
+    lost_progress::report(&consumer, out);
     consumer.close_within(timeout).await?;
     Ok(Snapshot { versions: state.versions.into_values().collect(), ..state.rest })
 }
