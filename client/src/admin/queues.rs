@@ -8,6 +8,7 @@ use crate::queue::stub;
 use crate::types::{TopicPartition, id_bytes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use strandline_wire::v1::{self, queues_client::QueuesClient};
 
 /// Maximum number of groups in one request for descriptions.
@@ -380,6 +381,28 @@ impl Admin {
         let partitions =
             response.partitions.into_iter().map(|p| (TopicPartition::new(p.topic, p.partition), p.position));
         Ok(partitions.collect())
+    }
+
+    /// Returns the offsets that a share group has not finished, in each partition where it has progress. The ranges
+    /// ascend, and the last one ends at `i64::MAX`. A delayed record that the group has passed is missing until it is due.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`; a protocol error if the node runs an older release.
+    pub async fn unfinished_offsets(&self, group: &str) -> Result<BTreeMap<TopicPartition, Vec<Range<i64>>>> {
+        let what = format!("unfinished offsets of share group {group}");
+        let request = named(group);
+        let response = self.call_queues(what, Effect::ReadOnly, QueuesClient::export_queue, request).await?;
+        if response.open.len() != response.partitions.len() {
+            return Err(Error::protocol("the node does not report unfinished offsets; upgrade all nodes"));
+        }
+        let mut unfinished = BTreeMap::new();
+        for (progress, open) in response.partitions.into_iter().zip(response.open) {
+            let mut ranges: Vec<_> =
+                open.starts.into_iter().zip(open.ends).map(|(start, end)| start..end).collect();
+            ranges.push(open.next..i64::MAX);
+            unfinished.insert(TopicPartition::new(progress.topic, progress.partition), ranges);
+        }
+        Ok(unfinished)
     }
 
     /// Like [`reset_queue`](Self::reset_queue), with progress from [`export_queue`](Self::export_queue).

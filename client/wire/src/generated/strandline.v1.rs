@@ -4650,6 +4650,9 @@ pub struct ExportQueueResponse {
     pub error: ::core::option::Option<Error>,
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<QueueProgress>,
+    /// one for each of the partitions; older nodes send none
+    #[prost(message, repeated, tag = "3")]
+    pub open: ::prost::alloc::vec::Vec<OpenOffsets>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImportQueueRequest {
@@ -4667,6 +4670,19 @@ pub struct QueueProgress {
     pub partition: i32,
     #[prost(bytes = "bytes", tag = "3")]
     pub position: ::prost::bytes::Bytes,
+}
+/// The part of a progress that clients may read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenOffsets {
+    /// the lowest offset that the group has not read
+    #[prost(int64, tag = "1")]
+    pub next: i64,
+    /// the first offsets of the unfinished ranges below it, ascending
+    #[prost(int64, repeated, tag = "2")]
+    pub starts: ::prost::alloc::vec::Vec<i64>,
+    /// the offsets behind these ranges
+    #[prost(int64, repeated, tag = "3")]
+    pub ends: ::prost::alloc::vec::Vec<i64>,
 }
 crate::rpc::stubs::message!(AcknowledgeRequest);
 crate::rpc::stubs::message!(AcknowledgeResponse);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::share::{JobAction, Outcome, Receipt};
 use strandline_limits::{InFlight, Recipient};
-use strandline_metadata::share::SharePosition;
+use strandline_metadata::share::{OpenState, SharePosition};
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_wire::v1::queues_server::Queues;
 use strandline_wire::v1::{self, *};
@@ -249,14 +249,19 @@ impl Queues for QueuesFront {
     async fn export_queue(&self, request: Request<QueueRequest>) -> RpcResult<ExportQueueResponse> {
         let (caller, QueueRequest { group }) = split(request);
         self.respond(caller.export_share_progress(&group).await.map(|(image, partitions)| {
-            let partitions = partitions.into_iter().filter_map(|tp| {
-                Some(QueueProgress {
-                    topic: image.topics.get(&tp.topic)?.name.to_string(),
+            let mut response = ExportQueueResponse::default();
+            for tp in partitions {
+                let Some(topic) = image.topics.get(&tp.topic) else { continue };
+                let Some(progress) = image.share_progress(&group, tp) else { continue };
+                let position = progress.position();
+                response.open.push(open_offsets(&position));
+                response.partitions.push(QueueProgress {
+                    topic: topic.name.to_string(),
                     partition: tp.partition.0,
-                    position: image.share_progress(&group, tp)?.position().encode().into(),
-                })
-            });
-            ExportQueueResponse { error: None, partitions: partitions.collect() }
+                    position: position.encode().into(),
+                });
+            }
+            response
         }))
     }
 
@@ -336,4 +341,10 @@ fn description(group: &str, described: ShareGroupDescription) -> QueueDescriptio
         partitions: partitions.collect(),
         dead_jobs: described.dead_jobs,
     }
+}
+
+fn open_offsets(position: &SharePosition) -> OpenOffsets {
+    let unfinished = position.open.iter().filter(|(_, state)| *state != OpenState::FINISHED_EARLY);
+    let (starts, ends) = unfinished.map(|(offsets, _)| (offsets.start.0, offsets.end.0)).unzip();
+    OpenOffsets { next: position.cursor.next.0, starts, ends }
 }
