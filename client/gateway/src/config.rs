@@ -9,6 +9,8 @@ use std::time::Duration;
 pub struct GatewayConfig {
     /// Name of this gateway for others: the address at which clients reach it.
     pub name: String,
+    /// Name that the dashboard shows for the cluster.
+    pub cluster_name: Option<String>,
     /// Topic of `POST /produce` and `GET /consume` when none is named; created on first use.
     pub default_topic: String,
     /// Maximum number of open connections. Further ones are closed immediately.
@@ -53,6 +55,7 @@ impl Default for GatewayConfig {
     fn default() -> Self {
         GatewayConfig {
             name: "a gateway".to_owned(),
+            cluster_name: None,
             default_topic: "events".to_owned(),
             max_connections: 10_000,
             max_body_bytes: 4 << 20,

@@ -280,6 +280,9 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Con
             let response = http::registry::refusal(problem, request.uri().path(), request.headers());
             return Either::Left(std::future::ready(Ok(response)));
         }
+        if let Some(uri) = http::dot_segments::unescaped(request.uri()) {
+            *request.uri_mut() = uri;
+        }
         request.extensions_mut().insert(self.request_listener.clone());
         request.extensions_mut().insert(self.peer);
         request.extensions_mut().insert(self.recipient.clone());

@@ -65,14 +65,14 @@ impl AccessRule {
         let invalid = |why: &str| format!("rule '{self}': {why}");
         let operation: AclOperation = self.operation.parse().map_err(|e: Error| invalid(e.message()))?;
         let mut rule = sdk::AccessRule::allow_cluster("", operation);
-        rule.allow = match &*self.permission {
+        rule.allow = match &*self.permission.to_ascii_lowercase() {
             "allow" => true,
             "deny" => false,
             _ => return Err(invalid("the permission must be allow or deny")),
         };
         rule.resource = match self.resource.parse::<AclResource>() {
             Ok(resource) => resource.into(),
-            Err(_) if self.resource == SUBJECT => ResourceType::Subject,
+            Err(_) if self.resource.eq_ignore_ascii_case(SUBJECT) => ResourceType::Subject,
             Err(error) => return Err(invalid(&format!("{}, {SUBJECT}", error.message()))),
         };
         // The cluster's name may be left out.

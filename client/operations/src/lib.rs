@@ -3,6 +3,7 @@
 #![warn(missing_docs)]
 
 mod access_rule;
+pub mod decoder;
 mod draft;
 mod error;
 pub mod event;

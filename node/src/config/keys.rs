@@ -129,6 +129,8 @@ node_config! {
         /// Id of the cluster that this node must belong to. When it is set, the node refuses to join another
         /// cluster, and refuses a data directory of another cluster.
         cluster_id: Option<Uuid> = None, "cluster.id", "7d4ce5f4-6a3a-4f0b-9d2b-3b1f8f1f6c10" same_everywhere;
+        /// Name that the dashboard shows for this cluster. It is only a label, and may change at any restart.
+        cluster_name: Option<String> = None, "cluster.name", "production" same_everywhere;
         /// Nodes that form a new cluster, each with its peer address. Give every node the same list. A node
         /// whose data directory already belongs to a cluster stays in that one.
         form_cluster: Option<FormCluster> = None, "form.cluster", "1=10.0.0.1:7170,2=10.0.0.2:7170,3=10.0.0.3:7170";

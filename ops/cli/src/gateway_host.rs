@@ -49,6 +49,7 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     GatewayConfig {
         name: config.advertised_http().map_or_else(|| "a gateway".to_owned(), |address| address.to_string()),
+        cluster_name: config.cluster_name.clone(),
         default_topic: config.http_default_topic.clone(),
         max_connections: crate::https::listeners(config).map(|listener| listener.max_connections).sum(),
         max_body_bytes: bytes(config.http_max_body_bytes),

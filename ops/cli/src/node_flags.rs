@@ -173,8 +173,14 @@ const ASKED_OF_CLUSTER: [&str; 2] = ["client.authentication", "authorizer.enable
 
 fn of_gateway(key: &config::Key) -> bool {
     ["http.", "ingest.", "otlp.", "tls."].iter().any(|section| key.name.starts_with(section))
-        || ["listen.http", "max.connections", "connections.max.idle.ms", "fetch.inflight.max.bytes"]
-            .contains(&key.name)
+        || [
+            "cluster.name",
+            "listen.http",
+            "max.connections",
+            "connections.max.idle.ms",
+            "fetch.inflight.max.bytes",
+        ]
+        .contains(&key.name)
         || ASKED_OF_CLUSTER.contains(&key.name)
 }
 

@@ -15,6 +15,7 @@ mod config_check;
 mod config_import;
 mod cures;
 mod declared_numbers;
+mod decoders;
 mod dedup;
 mod demo;
 mod dev;

@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use strandline_client::{Quota, QuotaName};
 
 const QUEUE: &str = "/v1/queues/mail/senders";
+const LETTERS: &str = "/v1/queues/mail/senders/dead-letters";
 const RECORDS: &str = "/v1/topics/mail/records";
 const HOUR_MS: u64 = 3_600_000;
 
@@ -331,6 +332,9 @@ async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
     bob.accept(job).expect(200);
     assert!(bob.get(QUEUE).expect(200)["deadJobs"].is_null(), "bob may not describe the dead-letter topic");
     bob.post(&format!("{QUEUE}/redrive"), json!({})).expect(403);
+    bob.get(LETTERS).expect(403);
+    bob.post(&format!("{LETTERS}/0/0/redrive"), json!({})).expect(403);
+    bob.post(&format!("{LETTERS}/0/0/discard"), json!({})).expect(403);
     bob.post("/v1/queues", json!({ "topic": "mail", "group": "others" })).expect(403);
 
     let limits = [("consumer_byte_rate".to_owned(), 100_000)].into();
@@ -364,4 +368,85 @@ fn an_operator_finds_the_job_that_holds_its_key_and_rejects_it() {
     assert_eq!(partition()["jobs"][0]["state"], "locked");
     assert_eq!(settle("", 0, "reject").expect(200)["before"]["state"], "locked");
     assert_eq!(worker.take(1, "")[0]["offset"], 1);
+}
+
+/// Writes the jobs 0, 1, … and rejects each, so that its letter has the offset of its value.
+fn kill_jobs(worker: &Worker, count: u64) {
+    for value in 0..count {
+        worker.post(RECORDS, json!({ "value": value })).expect(200);
+        let receipt = &worker.take(1, "")[0]["receipt"];
+        let reason = format!("failure {value}");
+        worker
+            .acknowledge(json!([{ "receipt": receipt, "outcome": "reject", "reason": reason }]))
+            .expect(200);
+        wait_for("the letter", || waiting_letters(worker, "").last() == Some(&value));
+    }
+}
+
+fn waiting_letters(worker: &Worker, query: &str) -> Vec<u64> {
+    let listed = worker.get(&format!("{LETTERS}{query}")).expect(200);
+    listed["letters"].as_array().unwrap().iter().map(|letter| letter["offset"].as_u64().unwrap()).collect()
+}
+
+/// The values that the queue's topic has behind its first `count` records.
+fn sent_again(worker: &Worker, count: u64) -> Vec<u64> {
+    let events = events(worker.get(&format!("{RECORDS}?offset={count}")));
+    events.iter().map(|event| event["value"].as_u64().unwrap()).collect()
+}
+
+#[test]
+fn a_letter_that_was_redriven_or_discarded_alone_is_not_sent_by_a_later_redrive() {
+    let (dev, worker) = start(1, &[]);
+    kill_jobs(&worker, 4);
+    let page = worker.get(&format!("{LETTERS}?offset=1&max=2")).expect(200);
+    let letter = &page["letters"][0];
+    assert_eq!((&letter["reason"], &letter["deliveries"]), (&json!("failure 1"), &json!(1)));
+    assert_eq!((&letter["value"], &letter["job"]), (&json!("1"), &json!({ "partition": 0, "offset": 1 })));
+    assert_eq!(page["next"], json!({ "partition": 0, "offset": 3 }));
+    let settle = |path: &str| worker.send("POST", &format!("{LETTERS}/{path}"), "");
+
+    assert_eq!(settle("0/1/discard?dryRun=true").expect(200)["dryRun"], true);
+    assert_eq!(worker.get("/v1/queues").expect(200)["total"], 1, "a list and a dry run leave no progress");
+    assert_eq!(settle("0/2/redrive").status, 204);
+    settle("0/1/discard").expect(200);
+    assert_eq!(waiting_letters(&worker, ""), [0, 3]);
+    wait_for("the count", || worker.get(QUEUE).expect(200)["deadJobs"]["count"] == 2);
+    for path in ["0/2/redrive", "0/2/discard", "0/1/redrive", "0/4/redrive", "7/0/discard", "0/-1/discard"] {
+        refused(settle(path), 409, "conflict", "no letter waits");
+    }
+    dev.ok(&["topic", "create", "other"]);
+    let of_other_topic = worker.send("POST", "/v1/queues/other/senders/dead-letters/0/0/discard", "");
+    refused(of_other_topic, 409, "conflict", "no dead letter of this queue");
+
+    dev.ok(&["queue", "redrive", "senders"]);
+    assert_eq!(sent_again(&worker, 4), [2, 0, 3]);
+    assert!(waiting_letters(&worker, "").is_empty());
+}
+
+#[test]
+fn requests_at_the_same_time_send_each_letter_once() {
+    let (_dev, worker) = start(1, &[]);
+    kill_jobs(&worker, 4);
+    let successes = Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        for offset in [1, 1, 1, 3, 3, 3] {
+            let (worker, successes) = (&worker, &successes);
+            scope.spawn(move || {
+                loop {
+                    let response = worker.send("POST", &format!("{LETTERS}/0/{offset}/redrive"), "");
+                    if response.status == 204 {
+                        return successes.lock().unwrap().push(offset);
+                    }
+                    if !response.body.contains("not reached") {
+                        return drop(refused(response, 409, "conflict", "no letter waits"));
+                    }
+                }
+            });
+        }
+    });
+    for mut offsets in [successes.into_inner().unwrap(), sent_again(&worker, 4)] {
+        offsets.sort_unstable();
+        assert_eq!(offsets, [1, 3]);
+    }
+    assert_eq!(waiting_letters(&worker, ""), [0, 2]);
 }

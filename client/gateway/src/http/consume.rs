@@ -1,6 +1,7 @@
 //! `GET /consume` and `GET /v1/topics/{topic}/records`: reads the records of one partition from an offset on.
 //! The gateway keeps no state between requests; the response contains the next offset.
 
+use super::access;
 use super::admission::Permit;
 use super::decompression;
 use super::document::RecordDocument;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{ConsumerRecord, Isolation, OffsetSpec, Page, ReadOptions, TopicPartition};
 use strandline_limits::{Position, Reservation};
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 use utoipa::{IntoParams, ToSchema};
 
 /// Default and maximum number of records in a response.
@@ -53,6 +55,13 @@ pub(crate) struct ConsumeParams {
     /// Returns keys and values that name a schema of the registry as JSON.
     #[serde(default)]
     decode: bool,
+    /// Returns keys as JSON by this decoder, or else as they are stored, with the reason in `keyError`. Such an event
+    /// cannot be sent again.
+    #[param(inline)]
+    key_decoder: Option<PartDecoder>,
+    /// The same for values.
+    #[param(inline)]
+    value_decoder: Option<PartDecoder>,
     /// `committed` (default) returns no records of open or aborted transactions; `uncommitted` returns all.
     #[serde(default)]
     #[param(inline)]
@@ -106,7 +115,7 @@ struct TopicEvents<'a> {
 /// Serializes records as a JSON array of events.
 pub(crate) struct Records<'a> {
     pub(crate) records: &'a [ConsumerRecord],
-    /// One for each record with `decode=true`, and none without it.
+    /// One for each record if the request asks for decoding, and otherwise none.
     pub(crate) decoded: &'a [DecodedRecord],
     pub(crate) place: bool,
 }
@@ -216,7 +225,7 @@ async fn read(
         let read = reader.read(move |client| async move { client.read(partition, from, options).await });
         let mut page = read.await.map_err(decompression::problem)?;
         decompression::offload_if_large(&page.records).await;
-        let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
+        let decoded = decode(app, params, &mut page).await?;
         let body = encode(&page, Records { records: &page.records, decoded: &decoded, place: false });
         if page.records.is_empty() {
             break body;
@@ -244,9 +253,13 @@ pub(super) fn page_bytes(app: &App, memory: &Reservation) -> u32 {
     memory.room().min(share).clamp(1, PAGE_BYTES) as u32
 }
 
-/// Decodes the records of a page. Those that do not fit into the response are left for the next one.
-async fn decode(app: &App, page: &mut Page) -> Result<Vec<DecodedRecord>, Problem> {
-    let mut decoder = Decoder::new(app);
+/// Decodes the records of a page, if the request asks for that. Those that do not fit into the response are left for the next one.
+async fn decode(app: &App, params: &ConsumeParams, page: &mut Page) -> Result<Vec<DecodedRecord>, Problem> {
+    let chosen = PartDecoders { key: params.key_decoder, value: params.value_decoder };
+    if !params.decode && chosen.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut decoder = Decoder::with_choice(params.decode.then(|| access::codec(app)), chosen);
     let mut decoded = Vec::with_capacity(page.records.len());
     for record in &page.records {
         if decoder.is_full() {

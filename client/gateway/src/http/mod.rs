@@ -13,6 +13,7 @@ pub(crate) mod declaration;
 pub(crate) mod decompression;
 mod docs;
 mod document;
+pub(crate) mod dot_segments;
 pub mod extract;
 mod groups;
 mod health;

@@ -4,18 +4,21 @@
 use super::Live;
 use super::cluster_view::{ClusterView, NodeError};
 use super::committed::PollSchedule;
-use super::readings::{self, CONCURRENCY, DETAIL_TIMEOUT};
+use super::readings::{self, DETAIL_TIMEOUT};
 use super::traffic::Traffic;
-use futures::stream::{self, StreamExt};
-use std::collections::BTreeMap;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_client::{ErrorKind, NodeView};
-use tokio::time::{Instant, MissedTickBehavior};
+use strandline_client::{Client, ErrorKind, NodeView};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 /// Interval between queries of the nodes, which determines how quickly changes become visible.
 const NODE_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of such a query. A node counts as silent after two timeouts in a row.
-const NODE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time for which a round waits for its responses. A slower one counts in a later round.
+const ROUND_TIME: Duration = Duration::from_millis(300);
+/// Timeout of a query. A node counts as silent after two timeouts in a row.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between two diagnoses of a cluster that does not change, and the timeout of one.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
@@ -71,23 +74,17 @@ async fn poll_nodes(live: &Live) {
     let admin = live.client.admin();
     let bootstrap = admin.bootstrap_addresses();
     let mut times = every(NODE_INTERVAL);
+    let mut queries = NodeQueries::default();
     loop {
         times.tick().await;
         let Some(known) = read(live, ClusterView::addresses) else { return };
-        // If no node is known or none of them responds, try the bootstrap addresses.
-        let responses = stream::iter(known.clone())
-            .map(|(id, address)| {
-                let admin = &admin;
-                async move { (id, view(admin.node_view(&address, false, NODE_TIMEOUT).await)) }
-            })
-            .buffer_unordered(CONCURRENCY)
-            .collect::<BTreeMap<u64, _>>()
-            .await;
+        let responses = queries.round(&live.client, &known).await;
         let mut others = Vec::new();
-        if responses.values().all(Result::is_err) {
-            for address in bootstrap.iter().filter(|address| !known.values().any(|a| a == &***address)) {
-                others.extend(admin.node_view(address, false, NODE_TIMEOUT).await.ok());
-            }
+        // If no node is known or none of them responds, try the bootstrap addresses.
+        if known.keys().all(|id| queries.failed.contains(id)) {
+            let mut addresses: Vec<String> = bootstrap.iter().map(ToString::to_string).collect();
+            addresses.retain(|address| !known.values().any(|known| known == address));
+            others.extend(first_view(&live.client, &addresses).await);
         }
         let newest =
             responses.iter().filter_map(|(id, response)| Some((response.as_ref().ok()?.metadata_index, *id)));
@@ -104,6 +101,61 @@ async fn poll_nodes(live: &Live) {
         }
         live.mark_nodes_polled();
     }
+}
+
+/// At most one query for each node. A query outlasts its round, so a slow node neither fails nor delays the others.
+#[derive(Default)]
+struct NodeQueries {
+    tasks: JoinSet<(u64, Result<NodeView, NodeError>)>,
+    running: BTreeSet<u64>,
+    /// Nodes whose last query has failed.
+    failed: BTreeSet<u64>,
+}
+
+impl NodeQueries {
+    /// Asks the nodes that have no query running, and returns the responses that arrive within [`ROUND_TIME`].
+    async fn round(
+        &mut self,
+        client: &Client,
+        known: &BTreeMap<u64, String>,
+    ) -> BTreeMap<u64, Result<NodeView, NodeError>> {
+        for (&id, address) in known {
+            if self.running.insert(id) {
+                let admin = client.admin();
+                let address = address.clone();
+                self.tasks
+                    .spawn(async move { (id, view(admin.node_view(&address, false, NODE_TIMEOUT).await)) });
+            }
+        }
+        let end = Instant::now() + ROUND_TIME;
+        let mut responses = BTreeMap::new();
+        while let Ok(Some(Ok((id, response)))) = timeout_at(end, self.tasks.join_next()).await {
+            self.running.remove(&id);
+            if response.is_ok() {
+                self.failed.remove(&id);
+            } else {
+                self.failed.insert(id);
+            }
+            responses.insert(id, response);
+        }
+        responses.retain(|id, _| known.contains_key(id));
+        responses
+    }
+}
+
+/// Returns the view of the first address that responds. Each has as much time as a node before it is silent.
+async fn first_view(client: &Client, addresses: &[String]) -> Option<NodeView> {
+    let admin = client.admin();
+    let mut queries = FuturesUnordered::new();
+    for address in addresses {
+        queries.push(admin.node_view(address, false, 2 * NODE_TIMEOUT));
+    }
+    while let Some(response) = queries.next().await {
+        if let Ok(view) = response {
+            return Some(view);
+        }
+    }
+    None
 }
 
 fn view(response: strandline_client::Result<NodeView>) -> Result<NodeView, NodeError> {
@@ -130,7 +182,9 @@ async fn diagnose(live: &Live) {
             continue;
         }
         if let Ok(Ok(diagnosis)) = tokio::time::timeout(DIAGNOSIS_TIMEOUT, admin.diagnose()).await {
-            publish_change(live, |cluster| cluster.apply_diagnosis(live.client.now_ms(), diagnosis));
+            publish_change(live, |cluster| {
+                cluster.apply_diagnosis(live.client.now_ms(), state.clone(), diagnosis)
+            });
         }
         last = Some((Instant::now(), state));
     }

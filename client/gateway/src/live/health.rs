@@ -7,14 +7,16 @@ use strandline_client::{Diagnosis, NodeFault, NodeState, StopCheck};
 const MAX_FINDINGS: usize = 20;
 const MAX_MOVES: usize = 20;
 
-/// Adds a node's report about itself.
-pub(super) fn complete(node: &mut Node, diagnosis: &Diagnosis) {
+/// Adds a node's report about itself. An operator acts on the check of a stop, so only a current diagnosis gives it.
+pub(super) fn complete(node: &mut Node, diagnosis: &Diagnosis, is_current: bool) {
     let Some(status) = diagnosis.nodes.iter().find(|status| status.id == node.id) else { return };
     (node.cordoned, node.standby) = (status.cordoned, status.standby);
     node.slow.clone_from(&status.slow);
     node.node_state = diagnosis.verdict.state(node.id).map(NodeState::name);
     node.fault = diagnosis.verdict.fault(node.id).map(NodeFault::name);
-    node.loss_would_stop = diagnosis.verdict.node_losses.get(&node.id).map(StopCheck::reasons);
+    if is_current {
+        node.loss_would_stop = diagnosis.verdict.node_losses.get(&node.id).map(StopCheck::reasons);
+    }
     let Some(report) = &status.report else { return };
     node.version = Some(report.version.clone());
     node.host = Some(report.host.clone()).filter(|host| !host.is_empty());

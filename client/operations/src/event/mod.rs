@@ -119,6 +119,14 @@ pub struct Event<'a> {
     #[serde(default, rename = "delivery_count")]
     #[schema(ignore)]
     _delivery_count: IgnoredAny,
+    /// Marks a key that a chosen decoder has made, and whose bytes are therefore unknown.
+    #[serde(default, alias = "key_decoder")]
+    #[schema(ignore)]
+    key_decoder: Option<IgnoredAny>,
+    /// Likewise.
+    #[serde(default, alias = "value_decoder")]
+    #[schema(ignore)]
+    value_decoder: Option<IgnoredAny>,
     /// This member and the next two belong to the form of the command line.
     #[serde(default, rename = "timestamp_ms")]
     #[schema(ignore)]
@@ -345,6 +353,12 @@ impl Event<'_> {
     /// # Errors
     /// The error in the event.
     pub fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<RecordDraft, String> {
+        if self.key_decoder.is_some() || self.value_decoder.is_some() {
+            return Err(
+                "the record was read with a decoder, and lacks its stored bytes; read it again without one"
+                    .to_owned(),
+            );
+        }
         let mut record = RecordDraft::to(topic.clone());
         if let Some(partition) = self.partition {
             if partition < 0 {

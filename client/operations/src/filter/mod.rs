@@ -4,7 +4,7 @@
 //! acme "two words" key:user- header.source=web value.total>=12.5 value.lines.sku~^A\d+$
 //! ```
 //!
-//! A record matches if all terms do. A key or value that names a schema is compared as its decoded JSON.
+//! A record matches if all terms do. A key or value that names a schema or has a chosen decoder is compared as its decoded JSON.
 //!
 //! Invariant: a record is rejected without parsing only if parsing would reject it too. JSON can write every character
 //! as an escape, so the absence of a text from the bytes proves nothing by itself.
@@ -13,6 +13,7 @@ mod json;
 mod member;
 mod syntax;
 
+use crate::decoder::PartDecoders;
 use bigdecimal::BigDecimal;
 use member::Member;
 use memchr::memchr;
@@ -46,7 +47,7 @@ pub enum Verdict {
     Match,
     /// A term does not match.
     NoMatch,
-    /// The stored bytes do not match. They name a schema and could not be decoded, so their content may match.
+    /// The stored bytes do not match. They could not be decoded, so their content may match.
     Undecoded,
 }
 
@@ -112,16 +113,32 @@ impl Filter {
         self.terms.is_empty()
     }
 
-    /// Compares a record with the filter. `codec` decodes the parts that name a schema, if a term looks at them.
+    /// Compares a record with the filter. The parts that a term looks at are decoded first: by their chosen decoder, or
+    /// else by `codec` if they name a schema.
     ///
     /// # Errors
     /// [`CodecError::Registry`] if the cluster cannot be asked for a schema.
-    pub async fn check(&self, record: &ConsumerRecord, codec: &Codec) -> Result<Verdict, CodecError> {
+    pub async fn check(
+        &self,
+        record: &ConsumerRecord,
+        codec: &Codec,
+        decoders: PartDecoders,
+    ) -> Result<Verdict, CodecError> {
         let mut contents = Contents::stored(record);
         let mut mismatch = Verdict::NoMatch;
         for (part, content) in [(Part::Key, &mut contents.key), (Part::Value, &mut contents.value)] {
             let Some(bytes) = content.as_deref() else { continue };
-            if !names_schema(record, part, bytes) || !self.terms.iter().any(|term| term.looks_at(part)) {
+            if !self.terms.iter().any(|term| term.looks_at(part)) {
+                continue;
+            }
+            if let Some(decoder) = decoders.of(part) {
+                match decoder.decode(bytes) {
+                    Ok(json) => *content = Some(Cow::Owned(json.into_bytes())),
+                    Err(_) => mismatch = Verdict::Undecoded,
+                }
+                continue;
+            }
+            if !names_schema(record, part, bytes) {
                 continue;
             }
             // Boxed, because most records do not need the large state of this call.

@@ -3,20 +3,29 @@
 //! It is a worker of its own share group on the dead-letter topic. It accepts a letter only after
 //! the record is in its topic, and gives all others back. Its locks keep two runs from sending one letter.
 //!
+//! A run for one letter is the same worker. A worker cannot choose its records, so it also locks the letters before
+//! that one for a moment.
+//!
 //! Any writer of the dead-letter topic can make up a letter, so its headers alone do not choose a topic.
 
 use super::{RECORDS_AT_ONCE, acknowledge, await_progress, owned};
+use crate::OperationCause::{Refused, Unfinished};
 use crate::OperationError;
 use crate::preview::usage::partitions;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 use strandline_client::letters::{HEADER_PREFIX, letter_checksum, redrive_group};
 use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use strandline_client::{
-    Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec,
-    Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition,
+    Admin, Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation,
+    OffsetSpec, Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition,
 };
+use tokio::time::Instant;
+
+/// Pause before a run for one letter tries again, because another run holds it.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Partition and offset of a letter.
 pub type LetterPosition = (i32, i64);
@@ -41,6 +50,8 @@ pub struct RedrivePlan {
 pub struct RedriveReport {
     /// Number of records that were sent, by topic.
     pub sent: BTreeMap<String, u64>,
+    /// Number of letters that were finished without being sent.
+    pub discarded: u64,
     /// Records of the dead-letter topic that are no letters of this group.
     pub of_other_groups: u64,
     /// The letters that stay, with the reasons.
@@ -53,11 +64,131 @@ pub struct RedriveReport {
     pub error: Option<OperationError>,
 }
 
+/// The decision about one letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LetterAction {
+    /// Its record is sent again.
+    Redrive,
+    /// It counts as finished, and its record is not sent. The letter stays in its topic.
+    Discard,
+}
+
+/// The offsets of a dead-letter topic that no run for a group has finished. They include letters of other groups.
+#[derive(Debug)]
+pub struct WaitingLetters(BTreeMap<i32, Vec<Range<i64>>>);
+
+impl WaitingLetters {
+    /// Reads the progress of a group's redrives, and changes nothing.
+    pub async fn fetch(admin: &Admin, group: &str, dead_letter_topic: &str) -> Result<Self, OperationError> {
+        let partitions = partitions(&admin.describe_topic(dead_letter_topic).await?);
+        let mut unfinished = match admin.unfinished_offsets(&redrive_group(group)).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => BTreeMap::new(),
+            unfinished => unfinished?,
+        };
+        let starts = admin.reset_targets(&partitions, OffsetSpec::Earliest).await?;
+        let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
+        let mut waiting = BTreeMap::new();
+        for ((tp, start), end) in starts.into_iter().zip(ends.into_values()) {
+            let ranges = unfinished.remove(&tp).unwrap_or_else(|| Vec::from_iter(Some(start..end)));
+            let in_log = ranges.into_iter().map(|range| range.start.max(start)..range.end.min(end));
+            waiting.insert(tp.partition, in_log.filter(|range| !range.is_empty()).collect());
+        }
+        Ok(WaitingLetters(waiting))
+    }
+
+    /// Returns the first waiting position at or after `from`, in the order of partitions and offsets.
+    pub fn first_from(&self, from: LetterPosition) -> Option<LetterPosition> {
+        self.0.range(from.0..).find_map(|(partition, ranges)| {
+            let lowest = if *partition == from.0 { from.1 } else { 0 };
+            let range = ranges.get(ranges.partition_point(|range| range.end <= lowest))?;
+            Some((*partition, range.start.max(lowest)))
+        })
+    }
+
+    /// Whether the letter at a position waits.
+    pub fn contains(&self, position: LetterPosition) -> bool {
+        self.first_from(position) == Some(position)
+    }
+}
+
+/// Whether a record is a dead letter of this queue. A letter of the group that names no record belongs to each of
+/// the group's queues, so that it can be discarded.
+pub fn is_of_queue(letter: &ConsumerRecord, topic: &str, group: &str) -> bool {
+    header(letter, "group") == Some(group) && source(letter).is_none_or(|(tp, _)| *tp.topic == *topic)
+}
+
+/// Fails unless a position has a waiting letter of one of the plan's queues. Changes nothing.
+pub async fn check_letter(
+    client: &Client,
+    plan: &RedrivePlan,
+    position: LetterPosition,
+) -> Result<(), OperationError> {
+    let RedrivePlan { group, dead_letter_topic, targets, .. } = plan;
+    let (partition, offset) = position;
+    let tp = TopicPartition::new(dead_letter_topic.as_str(), partition);
+    if !WaitingLetters::fetch(&client.admin(), group, dead_letter_topic).await?.contains(position) {
+        let message =
+            format!("no letter waits at offset {offset} of {tp}; it may be redriven or discarded already");
+        return Err(OperationError::new(Refused, message));
+    }
+    let letter = read_one(client, &tp, offset).await?;
+    if !letter.is_some_and(|letter| targets.iter().any(|topic| is_of_queue(&letter, &topic.name, group))) {
+        let message = format!("offset {offset} of {tp} has no dead letter of this queue");
+        return Err(OperationError::new(Refused, message));
+    }
+    Ok(())
+}
+
+/// Redrives or discards one letter, which no later run sends. Of several calls for one letter, only one succeeds.
+pub fn settle_letter<'a>(
+    client: &'a Client,
+    plan: &'a RedrivePlan,
+    position: LetterPosition,
+    action: LetterAction,
+) -> BoxFuture<'a, Result<(), OperationError>> {
+    Box::pin(async move {
+        let deadline = Instant::now() + plan.timeout;
+        loop {
+            check_letter(client, plan, position).await?;
+            if Instant::now() >= deadline {
+                let hint = "another redrive holds it for up to 5 minutes, or 10 000 letters wait before it";
+                return Err(OperationError::new(Refused, "the letter was not reached".to_owned()).hint(hint));
+            }
+            let mut is_late = || Instant::now() >= deadline;
+            let mut report = run_for(client, plan, Some((position, action)), &mut is_late).await?;
+            if let Some(error) = report.error {
+                if report.sent.is_empty() {
+                    return Err(error);
+                }
+                let message = format!("the job was sent, but its letter may still wait: {error}");
+                return Err(OperationError::new(Unfinished, message));
+            }
+            if let Some(why) = report.not_sent.remove(&position) {
+                return Err(OperationError::new(Refused, format!("the letter was not sent: {why}")));
+            }
+            if !report.sent.is_empty() || report.discarded > 0 {
+                return Ok(());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    })
+}
+
 /// Sends the letters that no earlier run has sent. `must_stop` is asked between two batches, so a stop repeats
 /// nothing. If the future is dropped instead, its letters stay locked for five minutes.
 pub fn run<'a>(
     client: &'a Client,
     plan: &'a RedrivePlan,
+    must_stop: &'a mut (dyn FnMut() -> bool + Send),
+) -> BoxFuture<'a, Result<RedriveReport, OperationError>> {
+    run_for(client, plan, None, must_stop)
+}
+
+/// Runs for the `only` letter, or else for all.
+fn run_for<'a>(
+    client: &'a Client,
+    plan: &'a RedrivePlan,
+    only: Option<(LetterPosition, LetterAction)>,
     must_stop: &'a mut (dyn FnMut() -> bool + Send),
 ) -> BoxFuture<'a, Result<RedriveReport, OperationError>> {
     Box::pin(async move {
@@ -77,25 +208,29 @@ pub fn run<'a>(
         let builder = || client.producer().auto_create_topics(false).delivery_timeout(plan.timeout);
         let mut redrive = Redrive {
             plan,
+            only,
             client,
             producer: builder().build()?,
             compressing: builder().compression(Compression::Gzip).build()?,
             progress_group,
             ends,
             sent: BTreeMap::new(),
+            discarded: 0,
             foreign: 0,
             not_sent: BTreeMap::new(),
             of_other_topics: BTreeSet::new(),
             held: BTreeMap::new(),
         };
         let ended = redrive.send_all(must_stop).await;
-        let Redrive { progress_group, sent, foreign, not_sent, of_other_topics, held, .. } = redrive;
+        let Redrive { progress_group, sent, discarded, foreign, not_sent, of_other_topics, held, .. } =
+            redrive;
         let returned =
             acknowledge(client, topic, &progress_group, held.into_values().collect(), &Outcome::Return).await;
         let not_reached =
             waiting.saturating_sub(sent.values().sum::<u64>() + foreign + not_sent.len() as u64);
         Ok(RedriveReport {
             sent,
+            discarded,
             of_other_groups: foreign,
             not_sent,
             of_other_topics,
@@ -107,6 +242,7 @@ pub fn run<'a>(
 
 struct Redrive<'a> {
     plan: &'a RedrivePlan,
+    only: Option<(LetterPosition, LetterAction)>,
     client: &'a Client,
     producer: Producer,
     /// For records that fit their topic only when compressed. Every client can read gzip.
@@ -117,6 +253,7 @@ struct Redrive<'a> {
     ends: BTreeMap<TopicPartition, i64>,
     /// Number of records by topic.
     sent: BTreeMap<String, u64>,
+    discarded: u64,
     /// Records of the topic that are no letters of this group.
     foreign: u64,
     not_sent: BTreeMap<LetterPosition, String>,
@@ -154,9 +291,21 @@ impl Redrive<'_> {
                 Ok(letters) if letters.is_empty() => return Ok(()),
                 letters => self.send_batch(letters?).await?,
             }
-            if must_stop() {
+            if self.has_tried_its_letter() || must_stop() {
                 return Ok(());
             }
+        }
+    }
+
+    fn has_tried_its_letter(&self) -> bool {
+        self.only.is_some() && (self.discarded > 0 || !self.sent.is_empty() || !self.not_sent.is_empty())
+    }
+
+    /// Returns the action for a letter of the group, or `None` if the run gives it back.
+    fn action(&self, position: LetterPosition) -> Option<LetterAction> {
+        match self.only {
+            None => Some(LetterAction::Redrive),
+            Some((chosen, action)) => (chosen == position).then_some(action),
         }
     }
 
@@ -171,12 +320,18 @@ impl Redrive<'_> {
             if is_again || is_new || matches!(started.last(), Some((_, Err(SendFailure::Cluster(_))))) {
                 continue;
             }
-            if header(&letter, "group") == Some(self.plan.group.as_str()) {
-                let pending = self.start(&letter).await;
-                started.push((place, pending));
-            } else {
+            if header(&letter, "group") != Some(self.plan.group.as_str()) {
                 self.foreign += 1;
                 finished.extend(self.held.remove(&place));
+                continue;
+            }
+            match self.action(place) {
+                Some(LetterAction::Redrive) => started.push((place, self.start(&letter).await)),
+                Some(LetterAction::Discard) => {
+                    self.discarded += 1;
+                    finished.extend(self.held.remove(&place));
+                }
+                None => {}
             }
         }
         for (place, pending) in started {
@@ -228,7 +383,7 @@ impl Redrive<'_> {
         if let Some(why) = header(letter, "no.copy").or(is_bare.then_some("no key and no value")) {
             let gone =
                 || SendFailure::Letter(format!("it has no copy ({why}), and {tp} no longer has the record"));
-            copy = self.read(&tp, offset).await?.ok_or_else(gone)?;
+            copy = read_one(self.client, &tp, offset).await?.ok_or_else(gone)?;
             // The offset has another record if the topic was created again, or after an unclean election.
             let expected = format!("{}/{}/{offset}/{}/", topic.id.0, tp.partition, copy.leader_epoch);
             let checksum = letter_checksum(copy.timestamp_ms, copy.key.as_deref(), copy.value.as_deref());
@@ -287,19 +442,18 @@ impl Redrive<'_> {
             .iter()
             .any(|it| it.name == "dedup.key" && it.value.strip_prefix("header:") == Some(name.as_str())))
     }
+}
 
-    /// Reads the record at an offset, if the log still has it.
-    async fn read(&self, tp: &TopicPartition, offset: i64) -> Result<Option<ConsumerRecord>, Error> {
-        let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
-        match self
-            .client
-            .with_isolation(Isolation::Uncommitted)
-            .read(tp, OffsetSpec::Offset(offset), one)
-            .await
-        {
-            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(None),
-            page => Ok(page?.records.iter().find(|it| it.offset == offset).map(ConsumerRecord::detached)),
-        }
+/// Reads the record at an offset, if the log still has it.
+async fn read_one(
+    client: &Client,
+    tp: &TopicPartition,
+    offset: i64,
+) -> Result<Option<ConsumerRecord>, Error> {
+    let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
+    match client.with_isolation(Isolation::Uncommitted).read(tp, OffsetSpec::Offset(offset), one).await {
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(None),
+        page => Ok(page?.records.iter().find(|it| it.offset == offset).map(ConsumerRecord::detached)),
     }
 }
 

@@ -209,7 +209,9 @@ fn walk_routes(dev: &Dev) -> Vec<String> {
                 check(!(is_own && deletes) || WITHOUT_RECORDS.contains(&route.as_str()), "has no dry run");
                 continue;
             }
-            let mut has_run = route.starts_with("/api/webhooks");
+            // This cluster has neither a webhook nor a dead letter. Their own tests have successful dry runs.
+            let mut has_run =
+                route.starts_with("/api/webhooks") || route.contains("/dead-letters/{partition}");
             for parameter in parameters {
                 let is_flag = parameter["schema"]["type"].to_string().contains("boolean");
                 let other = match parameter["name"].as_str().unwrap() {

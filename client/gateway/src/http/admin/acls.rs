@@ -153,6 +153,15 @@ mod tests {
     }
 
     #[test]
+    fn each_word_is_read_in_any_letter_case() {
+        for resource in ["Topic", "Subject", "SUBJECT"] {
+            let spelled = parse(json!({"resource": resource, "permission": "Deny", "operation": "READ"}));
+            let plain = parse(json!({"resource": resource.to_lowercase(), "permission": "deny"}));
+            assert_eq!(spelled.unwrap(), plain.unwrap());
+        }
+    }
+
+    #[test]
     fn an_unknown_word_is_refused_and_not_taken_for_any() {
         for (member, says) in
             [("permission", "allow or deny"), ("operation", "all, read"), ("resource", "user, subject")]

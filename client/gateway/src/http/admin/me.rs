@@ -1,11 +1,12 @@
 //! `GET /v1/me`: the caller and its permissions, so that a page offers only what will be allowed.
 
-use crate::app::check_topic_name;
+use crate::app::{AppState, check_topic_name};
 use crate::http::access;
 use crate::http::extract::{QueryParams, ReadRequest};
 use crate::http::groups::check_group;
 use crate::http::problem::Problem;
 use axum::Json;
+use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,10 @@ struct Me {
     /// `User:NAME`; null in a cluster without logins and access rules.
     #[schema(required = true)]
     principal: Option<String>,
+    /// The gateway's `cluster.name`, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cluster_name: Option<String>,
     login_required: bool,
     /// Whether ACLs apply. Otherwise everybody may do everything.
     rules_apply: bool,
@@ -65,6 +70,7 @@ struct Me {
     responses((status = 200, description = "The caller and its permissions", body = Me))
 )]
 pub(super) async fn show(
+    State(app): State<AppState>,
     QueryParams(params): QueryParams<MeParams>,
     _request: ReadRequest,
 ) -> Result<impl IntoResponse, Problem> {
@@ -90,6 +96,7 @@ pub(super) async fn show(
     let requirements = access::requirements();
     let me = Me {
         principal: (!principal.is_empty()).then(|| principal.to_string()),
+        cluster_name: app.config.cluster_name.clone(),
         login_required: requirements.login,
         rules_apply: requirements.acls,
         cluster: on(AclResource::Cluster),

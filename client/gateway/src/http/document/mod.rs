@@ -3,7 +3,7 @@
 //! A value that is JSON which every reader accepts is returned as JSON, other UTF-8 with
 //! `"valueEncoding":"text"`, and anything else with `"valueEncoding":"base64"`. A decoded key or value is JSON with
 //! `keySchema` or `valueSchema`. An event that was read can therefore be sent again unchanged
-//! ([`strandline_operations::event`]) and produces the same record.
+//! ([`strandline_operations::event`]) and produces the same record. One with `keyDecoder` or `valueDecoder` is refused.
 
 use super::nesting::is_readable;
 use super::records_body::{Base64, Field, Form, has_controls};
@@ -60,7 +60,7 @@ impl utoipa::PartialSchema for RecordDocument<'_> {
         let of = |kind| ObjectBuilder::new().schema_type(kind);
         let int64 = || of(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)));
         let any = || ObjectBuilder::new().schema_type(SchemaType::AnyValue);
-        let reason = || of(Type::String).description(Some("Why a part that names a schema was not decoded"));
+        let reason = || of(Type::String).description(Some("Why a part was not decoded"));
         let encoding = || of(Type::String).enum_values(Some(["text", "base64"]));
         of(Type::Object)
             .description(Some("A record"))
@@ -70,15 +70,20 @@ impl utoipa::PartialSchema for RecordDocument<'_> {
             .required("offset")
             .property("timestamp", int64())
             .required("timestamp")
-            .property("key", any().description(Some("A string or null; with `keySchema`, any JSON")))
+            .property(
+                "key",
+                any().description(Some("A string or null; with `keySchema` or `keyDecoder`, any JSON")),
+            )
             .required("key")
             .property("keyEncoding", encoding())
             .property("keySchema", Ref::from_schema_name("UsedSchema"))
+            .property("keyDecoder", Ref::from_schema_name("PartDecoder"))
             .property("keyError", reason())
             .property("value", any())
             .required("value")
             .property("valueEncoding", encoding())
             .property("valueSchema", Ref::from_schema_name("UsedSchema"))
+            .property("valueDecoder", Ref::from_schema_name("PartDecoder"))
             .property("valueError", reason())
             .property("headers", of(Type::Object))
             .required("headers")
@@ -102,8 +107,10 @@ impl Serialize for RecordDocument<'_> {
             Some(decoded) => (&decoded.key, &decoded.value),
             None => (&DecodedPart::Plain, &DecodedPart::Plain),
         };
-        part(&mut map, ["key", "keySchema", "keyError"], key, |map| stored_key(map, record.key.as_ref()))?;
-        part(&mut map, ["value", "valueSchema", "valueError"], value, |map| {
+        part(&mut map, ["key", "keySchema", "keyDecoder", "keyError"], key, |map| {
+            stored_key(map, record.key.as_ref())
+        })?;
+        part(&mut map, ["value", "valueSchema", "valueDecoder", "valueError"], value, |map| {
             stored_value(map, record.value.as_ref())
         })?;
         let hidden = [(Part::Key, key), (Part::Value, value)]
@@ -116,7 +123,7 @@ impl Serialize for RecordDocument<'_> {
 /// Adds the members of a key or value. `stored` adds those of a part that was not decoded.
 fn part<M: SerializeMap>(
     map: &mut M,
-    [name, schema_name, error_name]: [&str; 3],
+    [name, schema_name, decoder_name, error_name]: [&str; 4],
     decoded: &DecodedPart,
     stored: impl FnOnce(&mut M) -> Result<(), M::Error>,
 ) -> Result<(), M::Error> {
@@ -125,6 +132,10 @@ fn part<M: SerializeMap>(
         DecodedPart::Json(json, schema) => {
             map.serialize_entry(name, json)?;
             map.serialize_entry(schema_name, schema)
+        }
+        DecodedPart::Chosen(json, decoder) => {
+            map.serialize_entry(name, json)?;
+            map.serialize_entry(decoder_name, decoder)
         }
         DecodedPart::Failed(why) => {
             stored(map)?;

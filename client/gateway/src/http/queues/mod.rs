@@ -2,6 +2,7 @@
 
 mod acknowledge;
 mod create;
+mod dead_letters;
 mod receive;
 mod redrive;
 mod settle;
@@ -28,6 +29,9 @@ pub(super) fn routes() -> Vec<Route> {
         route!(acknowledge::acknowledge, Rule::Group(Read, Read), Usage::Application),
         route!(settle::settle, Rule::Group(Read, Read), Usage::Administration),
         route!(redrive::redrive, Rule::Group(DescribeConfigs, Write), Usage::Administration),
+        route!(dead_letters::list, Rule::Group(DescribeConfigs, Describe), Usage::Administration),
+        route!(redrive::redrive_letter, Rule::Group(DescribeConfigs, Write), Usage::Administration),
+        route!(redrive::discard_letter, Rule::Group(DescribeConfigs, Describe), Usage::Administration),
     ]
 }
 

@@ -38,6 +38,7 @@ use std::time::Duration;
 use stored::{RecordWriter, StoredRecord};
 use strandline_client::TopicPartition;
 use strandline_limits::Position;
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 use strandline_operations::filter::Filter;
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
@@ -70,6 +71,10 @@ struct SearchRequest {
     /// Terms that must all match, such as `acme key:user- header.source=web value.total>=12.5`.
     #[serde(default)]
     filter: String,
+    /// Decodes keys for the filter and the answer, in place of a schema.
+    key_decoder: Option<PartDecoder>,
+    /// The same for values.
+    value_decoder: Option<PartDecoder>,
     /// Which records come first; `newest` by default.
     #[serde(default)]
     #[schema(inline)]
@@ -124,7 +129,7 @@ struct SearchAnswer {
     held_back: i64,
     /// Bytes of records that were read. They count against the caller's quota.
     bytes: u64,
-    /// Records that name a schema, could not be decoded, and did not match as they are stored.
+    /// Records that could not be decoded, and did not match as they are stored.
     undecoded: u64,
     /// Why some of the returned records were not decoded, if the cluster cannot look up schemas.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -233,7 +238,8 @@ async fn run(
     let reader = app.decompression.reader(&client);
     // A filter compares JSON without its escapes.
     let reader = if filter.is_empty() { reader } else { reader.with_copy() };
-    let query = Query { reader, codec: super::access::codec(app), filter };
+    let decoders = PartDecoders { key: request.key_decoder, value: request.value_decoder };
+    let query = Query { reader, codec: super::access::codec(app), decoders, filter };
     let after = |ms: usize| Instant::now() + Duration::from_millis(ms as u64);
     let budget = Budget {
         matches,
@@ -247,7 +253,7 @@ async fn run(
     });
     let mut scans: Vec<Scan> = scans.collect();
     let before = scans.iter().map(Scan::remaining).fold(0, i64::saturating_add);
-    let mut writer = RecordWriter::new(app);
+    let mut writer = RecordWriter::new(app, decoders);
     let (records, stopped_by) = merge::merge(&mut writer, &query, &budget, &mut scans).await?;
 
     let remaining = scans.iter().map(Scan::remaining).fold(0, i64::saturating_add);

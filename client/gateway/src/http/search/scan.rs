@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 use strandline_client::schemas::codec::{Codec, CodecError};
 use strandline_client::{ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
+use strandline_operations::decoder::PartDecoders;
 use strandline_operations::filter::{Filter, Verdict};
 use tokio::time::Instant;
 
@@ -35,6 +36,7 @@ const COMPARE_TIME: Duration = Duration::from_millis(100);
 pub(super) struct Query {
     pub(super) reader: Reader,
     pub(super) codec: Codec,
+    pub(super) decoders: PartDecoders,
     pub(super) filter: Filter,
 }
 
@@ -211,7 +213,7 @@ impl Scan {
                 return Ok(false);
             }
             self.frontier = Some(record.timestamp_ms);
-            match query.filter.check(record, &query.codec).await? {
+            match query.filter.check(record, &query.codec, query.decoders).await? {
                 Verdict::NoMatch => {}
                 Verdict::Undecoded => self.undecoded += 1,
                 Verdict::Match => {

@@ -1,6 +1,7 @@
 //! A record with its exact bytes. Unlike an event of `/consume`, it passes through a JSON parser unchanged.
 
 use crate::app::App;
+use crate::http::access;
 use crate::http::decompression::weight;
 use crate::http::document::as_text;
 use crate::http::problem::Problem;
@@ -9,6 +10,7 @@ use crate::http::typed::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use strandline_client::ConsumerRecord;
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 use utoipa::ToSchema;
 
 /// A response ends with the record that brings it to this size.
@@ -18,13 +20,14 @@ const RESPONSE_BYTES: u64 = 2 << 20;
 pub(super) struct RecordWriter {
     decoder: Decoder,
     bytes: u64,
-    /// Why schemas cannot be looked up. The records are readable all the same, and further ones are not decoded.
+    /// Why schemas cannot be looked up. The records are readable all the same, and further schemas are not tried.
     pub(super) schema_error: Option<String>,
 }
 
 impl RecordWriter {
-    pub(super) fn new(app: &App) -> RecordWriter {
-        RecordWriter { decoder: Decoder::new(app), bytes: 0, schema_error: None }
+    pub(super) fn new(app: &App, chosen: PartDecoders) -> RecordWriter {
+        let decoder = Decoder::with_choice(Some(access::codec(app)), chosen);
+        RecordWriter { decoder, bytes: 0, schema_error: None }
     }
 
     /// Whether the response must end here. Never true before the first record.
@@ -34,16 +37,15 @@ impl RecordWriter {
 
     pub(super) async fn write(&mut self, record: &ConsumerRecord) -> Result<StoredRecord, Problem> {
         self.bytes += weight(record);
-        if self.schema_error.is_none() {
-            match self.decoder.record(record).await {
-                Ok(decoded) => return Ok(StoredRecord::new(record, decoded)),
-                Err(problem) if problem.status().is_server_error() => {
-                    self.schema_error = problem.to_value()["detail"].as_str().map(str::to_owned);
-                }
-                Err(problem) => return Err(problem),
+        let decoded = match self.decoder.record(record).await {
+            Err(problem) if problem.status().is_server_error() => {
+                self.schema_error = problem.to_value()["detail"].as_str().map(str::to_owned);
+                self.decoder.stop_using_schemas();
+                self.decoder.record(record).await?
             }
-        }
-        Ok(StoredRecord::new(record, DecodedRecord { key: DecodedPart::Plain, value: DecodedPart::Plain }))
+            decoded => decoded?,
+        };
+        Ok(StoredRecord::new(record, decoded))
     }
 }
 
@@ -78,14 +80,17 @@ struct StoredBytes {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, nullable = false)]
     base64: Option<Binary>,
-    /// The text of the JSON that `schema` makes of the bytes.
+    /// The text of the JSON that `schema` or `decoder` makes of the bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     decoded: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     schema: Option<UsedSchema>,
-    /// Why bytes that name a schema were not decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    decoder: Option<PartDecoder>,
+    /// Why bytes that name a schema, or have a chosen decoder, were not decoded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     error: Option<String>,
@@ -130,17 +135,17 @@ impl StoredBytes {
     fn new(bytes: Option<&Bytes>, decoded: DecodedPart) -> Option<StoredBytes> {
         let bytes = bytes?;
         let text = as_text(bytes).map(|_| Text(bytes.clone()));
-        let (decoded, schema, error) = match decoded {
-            DecodedPart::Plain => (None, None, None),
-            DecodedPart::Json(json, schema) => (Some(json.get().to_owned()), Some(schema), None),
-            DecodedPart::Failed(why) => (None, None, Some(why)),
-        };
-        Some(StoredBytes {
-            base64: text.is_none().then(|| Binary(bytes.clone())),
-            text,
-            decoded,
-            schema,
-            error,
+        let base64 = text.is_none().then(|| Binary(bytes.clone()));
+        let stored = StoredBytes { text, base64, decoded: None, schema: None, decoder: None, error: None };
+        Some(match decoded {
+            DecodedPart::Plain => stored,
+            DecodedPart::Json(json, schema) => {
+                StoredBytes { decoded: Some(json.get().to_owned()), schema: Some(schema), ..stored }
+            }
+            DecodedPart::Chosen(json, decoder) => {
+                StoredBytes { decoded: Some(json.get().to_owned()), decoder: Some(decoder), ..stored }
+            }
+            DecodedPart::Failed(why) => StoredBytes { error: Some(why), ..stored },
         })
     }
 }

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::schemas::codec::{Codec, CodecError, Part};
 use strandline_client::{ConsumerRecord, Header};
+use strandline_limits::offload;
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 use strandline_operations::event::naming_header;
 use strandline_schema::payload;
 use tokio::time::Instant;
@@ -29,6 +31,8 @@ const RESPONSE_TIME: Duration = Duration::from_secs(2);
 const MAX_UNKNOWN: usize = 64;
 /// Characters of the reason why a part was not decoded. It may quote the record or the schema.
 const MAX_REASON: usize = 400;
+/// A chosen decoder may take milliseconds for a larger key or value.
+const LARGE_BYTES: usize = 64 << 10;
 /// The cluster does not tell these two apart.
 const UNKNOWN: &str = "does not exist, or you may not read it";
 
@@ -55,7 +59,9 @@ pub(crate) enum DecodedPart {
     /// It is absent, or names no schema.
     Plain,
     Json(Box<RawValue>, UsedSchema),
-    /// It names a schema, and was not decoded for this reason.
+    /// The reader has chosen this decoder.
+    Chosen(Box<RawValue>, PartDecoder),
+    /// It names a schema or has a chosen decoder, and was not decoded for this reason.
     Failed(String),
 }
 
@@ -83,7 +89,9 @@ enum Name {
 /// Decodes records for the caller of a request.
 #[derive(Debug)]
 pub(crate) struct Decoder {
-    codec: Codec,
+    /// `None` if the caller has not asked for schemas.
+    codec: Option<Codec>,
+    chosen: PartDecoders,
     /// Schemas that could not be had, with the reason. Binary keys often look like ids.
     unknown: BTreeMap<Name, String>,
     bytes: usize,
@@ -92,10 +100,16 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
+    /// Creates a decoder for the parts that name a schema.
     pub(crate) fn new(app: &App) -> Decoder {
-        let codec = access::codec(app);
+        Decoder::with_choice(Some(access::codec(app)), PartDecoders::default())
+    }
+
+    /// Creates a decoder that uses the `chosen` ones, and `codec` for the other parts.
+    pub(crate) fn with_choice(codec: Option<Codec>, chosen: PartDecoders) -> Decoder {
         Decoder {
             codec,
+            chosen,
             unknown: BTreeMap::new(),
             bytes: 0,
             spent: Duration::ZERO,
@@ -106,6 +120,11 @@ impl Decoder {
     /// Whether the response must end here. Never true before the first record.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= RESPONSE_BYTES || self.spent >= RESPONSE_TIME || self.unknown.len() >= MAX_UNKNOWN
+    }
+
+    /// Leaves the parts that name a schema as they are from here on.
+    pub(crate) fn stop_using_schemas(&mut self) {
+        self.codec = None;
     }
 
     /// Decodes the key and the value of a record.
@@ -128,6 +147,13 @@ impl Decoder {
         headers: &[Header],
     ) -> Result<DecodedPart, Problem> {
         let Some(bytes) = bytes else { return Ok(DecodedPart::Plain) };
+        if let Some(decoder) = self.chosen.of(part) {
+            if bytes.len() > LARGE_BYTES {
+                offload::begin().await;
+            }
+            return Ok(self.decode_with(decoder, bytes));
+        }
+        let Some(codec) = &self.codec else { return Ok(DecodedPart::Plain) };
         let header = naming_header(headers, part);
         let name = match (header.and_then(payload::guid_of_header), payload::split(header.unwrap_or(bytes))) {
             (Some((guid, _)), _) => Name::Guid(guid),
@@ -144,7 +170,7 @@ impl Decoder {
         if let Some(why) = self.unknown.get(&name) {
             return Ok(self.failed(why.clone()));
         }
-        let decoded = match call_codec(self.codec.decode(part, bytes, headers)).await? {
+        let decoded = match call_codec(codec.decode(part, bytes, headers)).await? {
             Ok(decoded) => decoded,
             Err(error) => {
                 let why = match (&error, name) {
@@ -168,6 +194,16 @@ impl Decoder {
             }
             Err(why) => self.failed(why),
         })
+    }
+
+    fn decode_with(&mut self, decoder: PartDecoder, bytes: &[u8]) -> DecodedPart {
+        match decoder.decode(bytes).and_then(embeddable) {
+            Ok(json) => {
+                self.bytes += json.get().len();
+                DecodedPart::Chosen(json, decoder)
+            }
+            Err(why) => self.failed(why),
+        }
     }
 
     fn failed(&mut self, why: String) -> DecodedPart {

@@ -22,6 +22,11 @@ const MAX_EVENTS: usize = 100;
 /// Number of consecutive timeouts after which a node counts as silent. One that refuses the connection is
 /// silent immediately.
 const MAX_TIMEOUTS: u32 = 2;
+/// Age at which a diagnosis stops saying whether a node can stop. The doctor runs more often, unless it fails.
+const DIAGNOSIS_MAX_AGE_MS: u64 = 30_000;
+
+/// The version of the topics, and each node with its state and whether it is silent.
+pub(super) type HealthState = (u64, Vec<(u64, &'static str, bool)>);
 
 /// Why a node did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,11 +52,15 @@ pub(crate) struct ClusterView {
     brokers: BTreeMap<u64, Broker>,
     controller: Option<u64>,
     reachable: bool,
+    /// Whether a node that is not silent has missed the last round of queries. It may be slow, or have just failed.
+    awaits_node: bool,
     contacts: BTreeMap<u64, NodeContact>,
     topics: BTreeMap<Arc<str>, TopicDescription>,
     /// Intended number of replicas of partition 0, 1, … of a topic. Older nodes do not tell.
     intended: BTreeMap<String, Vec<u32>>,
     diagnosis: Option<Diagnosis>,
+    /// The state in which the diagnosis began, and the time of its end. `None` once it is too old.
+    diagnosed: Option<(HealthState, i64)>,
     /// Number of partitions led and of replicas held, by node.
     shares: BTreeMap<u64, (usize, usize)>,
     under_replicated: usize,
@@ -106,8 +115,8 @@ impl ClusterView {
         self.reachable && self.topics_index != Some(self.metadata_index)
     }
 
-    /// Applies the responses of all known nodes, and of others found at the bootstrap addresses. Returns a
-    /// message if anything changed.
+    /// Applies the responses of one round: those of known nodes, and of others found at the bootstrap addresses. A
+    /// node whose query is still running is left out. Returns a message if anything changed.
     pub(super) fn apply_node_views(
         &mut self,
         wall_ms: i64,
@@ -134,18 +143,28 @@ impl ClusterView {
                 }
             }
         }
+        let has_responded = |id: &u64| nodes.get(id).is_some_and(Result::is_ok);
+        self.awaits_node = self.addresses().keys().any(|id| !has_responded(id) && !self.is_silent(*id));
+        self.diagnosed.take_if(|(_, ended_ms)| wall_ms.abs_diff(*ended_ms) > DIAGNOSIS_MAX_AGE_MS);
         let views = nodes.into_values().filter_map(Result::ok).chain(others);
         let newest = views.max_by_key(|view| view.metadata_index);
-        self.reachable = newest.is_some();
+        self.reachable = newest.is_some() || (self.reachable && self.awaits_node);
         if let Some(view) = newest.filter(|view| view.metadata_index >= self.metadata_index) {
             self.metadata(&view, &mut events);
         }
         self.publish(wall_ms, before, events)
     }
 
-    /// Applies the doctor's findings. Returns a message if anything changed.
-    pub(super) fn apply_diagnosis(&mut self, wall_ms: i64, diagnosis: Diagnosis) -> Option<Vec<u8>> {
+    /// Applies the doctor's findings, which it began to collect in the state `began_in`. Returns a message if anything
+    /// changed.
+    pub(super) fn apply_diagnosis(
+        &mut self,
+        wall_ms: i64,
+        began_in: HealthState,
+        diagnosis: Diagnosis,
+    ) -> Option<Vec<u8>> {
         let before = self.summary();
+        self.diagnosed = Some((began_in, wall_ms));
         self.diagnosis = Some(diagnosis);
         self.count();
         self.publish(wall_ms, before, Vec::new())
@@ -153,10 +172,20 @@ impl ClusterView {
 
     /// Changes with the nodes, leaders and replicas, after which the doctor may find something else. Commits
     /// of consumers do not change it.
-    pub(super) fn health_state(&self) -> (u64, Vec<(u64, &'static str, bool)>) {
-        let silent = |id| self.contacts.get(id).is_some_and(|contact| contact.silent.is_some());
-        let nodes = self.brokers.iter().map(|(id, broker)| (*id, state(broker), silent(id)));
+    pub(super) fn health_state(&self) -> HealthState {
+        let nodes = self.brokers.iter().map(|(id, broker)| (*id, state(broker), self.is_silent(*id)));
         (self.version, nodes.collect())
+    }
+
+    fn is_silent(&self, id: u64) -> bool {
+        self.contacts.get(&id).is_some_and(|contact| contact.silent.is_some())
+    }
+
+    /// Whether the diagnosis describes the cluster as it is, as far as this gateway can tell.
+    fn is_diagnosis_current(&self) -> bool {
+        let is_unchanged =
+            self.diagnosed.as_ref().is_some_and(|(began_in, _)| *began_in == self.health_state());
+        is_unchanged && self.reachable && !self.awaits_node
     }
 
     /// Applies a node's list of all topics, and how many replicas they should have. Returns a message if
@@ -261,6 +290,7 @@ impl ClusterView {
     }
 
     fn summary(&self) -> Cluster {
+        let is_current = self.is_diagnosis_current();
         let node = |broker: &Broker| {
             let silent = self.contacts.get(&broker.id).and_then(|contact| contact.silent.clone());
             let (leads, replicas) = self.shares.get(&broker.id).copied().unwrap_or_default();
@@ -288,7 +318,7 @@ impl ClusterView {
                 disk: None,
             };
             if let Some(diagnosis) = &self.diagnosis {
-                health::complete(&mut node, diagnosis);
+                health::complete(&mut node, diagnosis, is_current);
             }
             node
         };

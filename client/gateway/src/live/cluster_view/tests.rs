@@ -219,3 +219,42 @@ fn missing_replicas_are_counted_from_the_intended_number() {
     let filter = PartitionFilter { under_replicated: true, ..Default::default() };
     assert_eq!(cluster.partitions(&filter, 0, 9).0[0].partition, 1);
 }
+
+#[test]
+fn slow_responses_do_not_make_the_cluster_unreachable() {
+    let mut cluster = started(3);
+    for round in 1..50 {
+        assert_eq!(cluster.apply_node_views(round * 300, BTreeMap::new(), Vec::new()), None, "all still run");
+    }
+    let timeouts: BTreeMap<_, _> = (1..=3).map(|id| (id, slow())).collect();
+    assert_eq!(cluster.apply_node_views(20_000, timeouts.clone(), Vec::new()), None);
+    let change = value(cluster.apply_node_views(22_000, timeouts, Vec::new()));
+    assert_eq!(change["cluster"]["reachable"], false, "each node is silent");
+    assert_eq!(cluster.apply_node_views(22_300, BTreeMap::new(), Vec::new()), None, "until one responds");
+}
+
+#[test]
+fn a_diagnosis_is_current_only_while_nothing_has_changed_since_it_began() {
+    let diagnosed = || {
+        let mut cluster = started(3);
+        cluster.diagnosed = Some((cluster.health_state(), 0));
+        cluster.apply_node_views(100, all(1), Vec::new());
+        assert!(cluster.is_diagnosis_current());
+        cluster
+    };
+    let mut late = all(1);
+    late.remove(&3);
+    let mut killed = all(1);
+    killed.insert(3, refused());
+    for (wall_ms, responses) in [(200, late), (200, killed), (31_000, all(1))] {
+        let mut cluster = diagnosed();
+        cluster.apply_node_views(wall_ms, responses, Vec::new());
+        assert!(!cluster.is_diagnosis_current());
+    }
+
+    let mut cluster = diagnosed();
+    let mut shrunk = topic("t", 3);
+    shrunk.partitions[0].isr = vec![1, 2];
+    cluster.apply_topics(200, at(2, vec![shrunk]), BTreeMap::new());
+    assert!(!cluster.is_diagnosis_current());
+}

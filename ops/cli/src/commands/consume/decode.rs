@@ -1,4 +1,4 @@
-//! `strandline consume --decode`: turns keys and values into JSON, with the schemas that they name.
+//! `strandline consume --decode`, `--key-decoder` and `--value-decoder`: turn keys and values into JSON.
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use strandline_client::schemas::codec::{Codec, CodecError, Part};
 use strandline_client::{Client, ConsumerRecord};
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 
 /// The result of decoding a key or a value.
 #[derive(Debug, Default)]
@@ -14,8 +15,19 @@ pub enum Decoding {
     #[default]
     Unchanged,
     Decoded(Box<RawValue>, SchemaName),
+    /// The user has chosen this decoder.
+    Chosen(Box<RawValue>, PartDecoder),
     /// It stays as it is, for this reason.
     Failed(String),
+}
+
+impl Decoding {
+    pub fn chosen_decoder(&self) -> Option<PartDecoder> {
+        match self {
+            Decoding::Chosen(_, decoder) => Some(*decoder),
+            _ => None,
+        }
+    }
 }
 
 /// The schema of a decoded key or value.
@@ -29,13 +41,17 @@ pub struct SchemaName {
 }
 
 pub struct Decoder {
-    codec: Codec,
+    /// `None` without `--decode`.
+    codec: Option<Codec>,
+    chosen: PartDecoders,
     out: Output,
 }
 
 impl Decoder {
-    pub fn new(client: &Client, out: Output) -> Self {
-        Decoder { codec: Codec::new(client.schemas()), out }
+    /// Returns `None` if there is nothing to decode.
+    pub fn new(client: &Client, uses_schemas: bool, chosen: PartDecoders, out: Output) -> Option<Self> {
+        let codec = uses_schemas.then(|| Codec::new(client.schemas()));
+        (uses_schemas || !chosen.is_empty()).then_some(Decoder { codec, chosen, out })
     }
 
     /// Decodes the key and the value of a record. Fails only if the registry cannot be asked, because the record
@@ -51,7 +67,17 @@ impl Decoder {
         };
         let Some(payload) = payload else { return Ok(Decoding::Unchanged) };
         let place = || format!("the {name} at offset {} of {}", record.offset, record.topic_partition());
-        let reason = match self.codec.decode(part, payload, &record.headers).await {
+        if let Some(decoder) = self.chosen.of(part) {
+            let json = decoder.decode(payload);
+            return Ok(
+                match json.and_then(|json| RawValue::from_string(json).map_err(|error| error.to_string())) {
+                    Ok(json) => Decoding::Chosen(json, decoder),
+                    Err(reason) => self.failed(&place(), reason),
+                },
+            );
+        }
+        let Some(codec) = &self.codec else { return Ok(Decoding::Unchanged) };
+        let reason = match codec.decode(part, payload, &record.headers).await {
             Ok(decoded) => match RawValue::from_string(decoded.json) {
                 Ok(json) => {
                     let schema =
@@ -67,7 +93,11 @@ impl Decoder {
             }
             Err(error) => error.to_string(),
         };
-        self.out.remark(&format!("{} is not decoded: {reason}", place()));
-        Ok(Decoding::Failed(reason))
+        Ok(self.failed(&place(), reason))
+    }
+
+    fn failed(&self, place: &str, reason: String) -> Decoding {
+        self.out.remark(&format!("{place} is not decoded: {reason}"));
+        Decoding::Failed(reason)
     }
 }

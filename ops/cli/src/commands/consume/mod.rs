@@ -29,6 +29,7 @@ use strandline_client::shell;
 use strandline_client::{
     Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
+use strandline_operations::decoder::{PartDecoder, PartDecoders};
 use strandline_operations::filter::Filter;
 use tail::Start;
 use tokio::time::Instant;
@@ -63,6 +64,7 @@ Examples:
     strandline consume orders --from 1h
     strandline consume orders --group billing
     strandline consume orders --decode
+    strandline consume counts --key-decoder uuid --value-decoder int64 --format '%k %v'
     strandline consume orders --exit-at-end --filter 'acme value.total>=100'
     strandline consume orders --exit-at-end --json | jq -r .key")]
 pub struct ConsumeArgs {
@@ -103,6 +105,14 @@ pub struct ConsumeArgs {
     /// on standard error, or with --json in key_error and value_error
     #[arg(long)]
     pub decode: bool,
+    /// Show and filter keys as int16, int32, int64, uint32, uint64, float32 or float64 (big-endian, as Kafka's
+    /// serializers write them), uuid (text or 16 bytes), msgpack, or protobuf (fields by number, without a schema).
+    /// A key that does not fit is shown as it is, with the reason as for --decode
+    #[arg(long, value_name = "DECODER")]
+    pub key_decoder: Option<PartDecoder>,
+    /// Show and filter values with one of the decoders of --key-decoder
+    #[arg(long, value_name = "DECODER")]
+    pub value_decoder: Option<PartDecoder>,
     /// Write only the records that match all terms. A word or "some text" is found in the key, the value and the
     /// headers, in any letter case. `key`, `value`, `value.FIELD` and `header.NAME` are compared with = != < <= > >=,
     /// : (contains) or ~ (regular expression). Keys and values with a schema are compared as JSON. With --group, the
@@ -216,9 +226,10 @@ async fn prepare(
     if let Some(remark) = ends.held_back() {
         out.remark(&remark);
     }
+    let decoders = PartDecoders { key: args.key_decoder, value: args.value_decoder };
     let stages = Stages {
-        selector: args.filter.clone().map(|filter| Selector::new(filter, &client, out)),
-        decoder: args.decode.then(|| Decoder::new(&client, out)),
+        selector: args.filter.clone().map(|filter| Selector::new(filter, decoders, &client, out)),
+        decoder: Decoder::new(&client, args.decode, decoders, out),
     };
     let consumer = Box::pin(start(args, &client, &partitions, &ends)).await?;
     Ok((consumer, if args.exit_at_end { ends } else { EndOffsets::none() }, stages))
@@ -454,6 +465,8 @@ mod tests {
             exit_at_end: false,
             format: None,
             decode: false,
+            key_decoder: None,
+            value_decoder: None,
             filter: None,
             isolation: IsolationLevel::Committed,
         };

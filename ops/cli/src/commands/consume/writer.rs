@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use strandline_client::{ConsumerRecord, OffsetAndMetadata, TopicPartition};
+use strandline_operations::decoder::PartDecoder;
 
 /// Standard output as a file. The standard library's handle buffers lines and cannot tell what was written.
 pub fn standard_output() -> Result<File, Failure> {
@@ -101,7 +102,12 @@ impl<W: Write> Writer<W> {
             }
             (Some(format), [key, value]) => {
                 let shown = |stored: &Option<Bytes>, decoding: &Decoding| match decoding {
-                    Decoding::Decoded(json, _) => Some(Bytes::copy_from_slice(json.get().as_bytes())),
+                    Decoding::Chosen(json, PartDecoder::Uuid) => {
+                        Some(Bytes::copy_from_slice(json.get().trim_matches('"').as_bytes()))
+                    }
+                    Decoding::Decoded(json, _) | Decoding::Chosen(json, _) => {
+                        Some(Bytes::copy_from_slice(json.get().as_bytes()))
+                    }
                     Decoding::Unchanged | Decoding::Failed(_) => stored.clone(),
                 };
                 let key = shown(&record.key, key);
@@ -162,8 +168,8 @@ impl<W: Write> Writer<W> {
 }
 
 /// The JSON form of a record. Keys, values and header values that are not UTF-8 become hexadecimal digits in
-/// a field with the suffix `_hex`. Decoded keys and values are JSON values, with their schema in `_schema`; if
-/// decoding failed, `_error` has the reason.
+/// a field with the suffix `_hex`. Decoded keys and values are JSON values, with their schema in `_schema` or
+/// their decoder in `_decoder`; if decoding failed, `_error` has the reason.
 #[derive(Serialize)]
 struct JsonRecord<'a> {
     topic: &'a str,
@@ -176,12 +182,16 @@ struct JsonRecord<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key_schema: Option<&'a SchemaName>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    key_decoder: Option<PartDecoder>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     key_error: Option<&'a str>,
     value: Option<Content<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_hex: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_schema: Option<&'a SchemaName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_decoder: Option<PartDecoder>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_error: Option<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -214,6 +224,7 @@ impl<'a> JsonRecord<'a> {
                 Decoding::Decoded(json, schema) => {
                     return (Some(Content::Decoded(json)), None, Some(schema), None);
                 }
+                Decoding::Chosen(json, _) => return (Some(Content::Decoded(json)), None, None, None),
                 Decoding::Failed(reason) => Some(reason.as_str()),
                 Decoding::Unchanged => None,
             };
@@ -235,10 +246,12 @@ impl<'a> JsonRecord<'a> {
             key,
             key_hex,
             key_schema,
+            key_decoder: decoded[0].chosen_decoder(),
             key_error,
             value,
             value_hex,
             value_schema,
+            value_decoder: decoded[1].chosen_decoder(),
             value_error,
             headers: record.headers.iter().map(header).collect(),
             delivery_count: None,
