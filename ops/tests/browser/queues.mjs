@@ -80,8 +80,7 @@ test("a queue opens with the keyboard, and its figures follow the workers", asyn
   await page.getByRole("row").filter({ hasText: "dlq.senders" }).getByText("set for this group").waitFor();
   await pictures(page, shots, "queue-settings");
   await page.getByRole("link", { name: "Show dead letters" }).press("Enter");
-  await page.locator(".record").click();
-  await page.getByText(MARKUP).first().waitFor();
+  await page.locator("li.letter").getByText(MARKUP).waitFor();
 });
 
 test("a topic leads to its queues, whose names and members stay text", async () => {
@@ -173,4 +172,47 @@ test("a queue is created in the page, which counts its dead jobs and sends them 
   await stat("Available", 3);
   await go("queues?search=resizers");
   await listed(["resizers"]);
+});
+
+test("single dead letters are redriven and discarded, and a later redrive leaves them out", async () => {
+  await cluster.run("queue", "create", "bills", "mailers", "--partitions", "1");
+  const reasons = ["SMTP 451: the server is down, try again later", "no such address", `a long reason: ${"stack frame, ".repeat(17)}`, undefined];
+  await post("/v1/topics/bills/records", reasons.map((_, bill) => ({ key: `customer-${bill}`, value: { bill, to: "ann@example.com" } })));
+  for (const reason of reasons) await work("bills", "mailers", { outcome: "reject", reason });
+  const letters = (count) => page.waitForFunction((count) => document.querySelectorAll("li.letter").length === count, count);
+  const confirm = (on, name) => on.getByRole("dialog").getByRole("button", { name, exact: true });
+  await go("queues/bills/mailers?tab=dead");
+  await letters(4);
+  await titled("Dead letters · mailers · bills · Queues");
+  assert.match(await page.locator("li.letter").first().textContent(), /^\d{4}-.*0:01 deliverySMTP 451.*customer-0 \{"bill":0/);
+  await pictures(page, shots, "queue-letters");
+
+  await page.getByRole("button", { name: "Discard 0:1" }).click();
+  await pictures(page, shots, "queue-letter-discard");
+  await confirm(page, "Discard").click();
+  await letters(3);
+  await stat("Dead", 3);
+
+  await go("topics/dlq.mailers?partition=0&offset=2");
+  await page.getByText("__dlq.errors.delivery.count").waitFor();
+  await pictures(page, shots, "queue-letter-record");
+  assert.equal(await page.getByRole("button", { name: "Send again" }).count(), 0);
+  await page.getByRole("link", { name: "Redrive or discard" }).click();
+  await page.locator("li.wanted").getByRole("button", { name: "Redrive 0:2" }).click();
+  const other = await openPage(browser);
+  await other.goto(page.url());
+  await other.getByRole("button", { name: "Redrive 0:2" }).click();
+  await confirm(page, "Redrive").click();
+  await page.getByText("Dead letter 0:2 does not wait").waitFor();
+  await confirm(other, "Redrive").click();
+  await other.getByRole("alert").filter({ hasText: "redriven or discarded already" }).waitFor();
+  await other.context().close();
+
+  await stat("Dead", 2);
+  await page.getByRole("button", { name: "Redrive dead jobs" }).click();
+  await confirm(page, "Redrive").click();
+  await page.getByRole("button", { name: "First letters" }).click();
+  await page.getByText("No dead letter waits", { exact: true }).waitFor();
+  const { events } = await call("GET", `${http}/v1/topics/bills/records?offset=4`);
+  assert.deepEqual(events.map((event) => event.value.bill), [2, 0, 3]);
 });

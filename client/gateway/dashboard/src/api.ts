@@ -44,6 +44,11 @@ export function urlOf(path: string): string {
   return new URL(".", location.href).href.slice(0, -1) + path;
 }
 
+/// The name of a group or a user in a path. Browsers would remove `.` and `..`, so the gateway has a spelling for them.
+export function segment(name: string): string {
+  return name === "." || name === ".." ? `%7F${name}` : encodeURIComponent(name);
+}
+
 export async function request<T>(path: string, init: RequestInit = {}): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;

@@ -96,13 +96,21 @@ function Banner({ live }: { live: Live }) {
   return null;
 }
 
-/// The most specific part comes first, such as "Settings · orders · Topics · Strandline".
-function titleOf(page: string, { parts, parameters }: Route): string {
+/// The operator's name for the cluster, or else the beginning of its id.
+function ClusterName({ name, id }: { name: string | undefined; id: string | undefined }) {
+  if (name) return <span className="cluster-name" title={`Cluster ${name}`}>{name}</span>;
+  if (!id) return null;
+  return <span className="cluster-name unnamed" title={`Cluster ${id}. The configuration key cluster.name gives it a name.`}>{id.slice(0, 8)}</span>;
+}
+
+/// A narrow tab shows only the beginning, so the cluster's name and the most specific part come first, such as
+/// "production · Settings · orders · Topics · Strandline".
+function titleOf(clusterName: string | undefined, page: string, { parts, parameters }: Route): string {
   const capital = (word: string) => word.charAt(0).toUpperCase() + word.slice(1);
   const tab = parameters.get("tab") ?? "";
-  const view = tab === "failed" ? "Dead letters" : capital(tab) || parameters.get("filter");
+  const view = tab === "failed" || tab === "dead" ? "Dead letters" : capital(tab) || parameters.get("filter");
   const thing = page !== "cluster" ? parts[1] : parts[1] === "nodes" ? `Node ${parts[2]}` : capital(parts[1] ?? "");
-  return [view, page === "queues" && parts[2], thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
+  return [clusterName, view, page === "queues" && parts[2], thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
 }
 
 function ClusterView({ live, route: { parts } }: { live: Live; route: Route }) {
@@ -120,7 +128,8 @@ export function App() {
   const page = route.parts[0] ?? visible?.[0] ?? "";
   const seesCluster = cluster.may("describe");
   useEffect(() => void (seesCluster && startLive()), [seesCluster]);
-  const title = titleOf(page, route);
+  const clusterName = cluster.me?.clusterName;
+  const title = titleOf(clusterName, page, route);
   useEffect(() => void (document.title = title), [title]);
   const path = route.parts.join("/");
   const shownPath = useRef(path);
@@ -143,8 +152,9 @@ export function App() {
           <svg viewBox="0 0 32 32" aria-hidden="true">
             <path d="M3 10c4.3-4.5 8.7 4.500 13 0s8.700 4.500 13 0M3 17c4.300-4.500 8.700 4.500 13 0s8.700 4.500 13 0M3 24c4.300-4.500 8.700 4.500 13 0s8.700 4.500 13 0" />
           </svg>
-          Strandline
+          <span>Strandline</span>
         </a>
+        <ClusterName name={clusterName} id={live.cluster?.clusterId} />
         <nav aria-label="Pages">
           {PAGES.filter(([path]) => visible?.includes(path)).map(([path, title]) => (
             <a key={path} href={link(path)} aria-current={page === path ? "page" : undefined}>

@@ -62,3 +62,8 @@ export function age(ms: number | null | undefined): string {
 export function plural(number: number, one: string, many = `${one}s`): string {
   return `${count(number)} ${number === 1 ? one : many}`;
 }
+
+/// Replaces the invisible characters that reorder a line with their codes, so that `gnp.exe` cannot show as `exe.png`.
+export function unreordered(text: string): string {
+  return text.replace(/[\u202a-\u202e\u2066-\u2069]/g, (character) => `⟨U+${character.charCodeAt(0).toString(16).toUpperCase()}⟩`);
+}

@@ -2,6 +2,7 @@
 
 import type { KeyboardEvent, ReactNode } from "react";
 import type { Problem } from "./api";
+import { unreordered } from "./format";
 import { setParameters, useParameters } from "./route";
 
 export function Panel(props: { title?: ReactNode; aside?: ReactNode; children: ReactNode; className?: string }) {
@@ -45,6 +46,13 @@ export function Empty(props: { title: string; children?: ReactNode }) {
       {props.children !== undefined && <div className="empty-more">{props.children}</div>}
     </div>
   );
+}
+
+/// A user's text in one line. One that would show nothing is described.
+export function Excerpt({ text }: { text: string }) {
+  if (text === "") return <i>empty</i>;
+  const shown = unreordered(text);
+  return /^[\s\p{Cc}\p{Default_Ignorable_Code_Point}]*$/u.test(shown) ? <i>blank characters</i> : <>{shown}</>;
 }
 
 function sentence(text: string): string {

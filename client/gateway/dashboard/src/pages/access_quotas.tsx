@@ -34,9 +34,12 @@ function entityQuery({ user, defaultUser, clientId, defaultClientId }: Quota): s
   return new URLSearchParams(members.map(([name, value]) => [name, String(value)])).toString();
 }
 
+const isInBits = (text: string) => /[KMG]b(\/s)?$/.test(text.trim());
+
 /// Reads a rate such as "10 MB". Returns null for an empty text, and undefined for an invalid one.
 function parseRate(text: string): number | null | undefined {
   if (text.trim() === "") return null;
+  if (isInBits(text)) return undefined;
   const [, number, unit = ""] = /^(\d+(?:\.\d+)?) ?([a-z]*)(?:\/s)?$/.exec(text.trim().toLowerCase()) ?? [];
   const exact = Number(number) * (UNITS.get(unit) ?? NaN);
   // Without a unit, "1.000" may mean a thousand.
@@ -50,7 +53,8 @@ const limit = (rate: number | null | undefined) => (digits(rate) === "" ? "not s
 
 function RateField(props: { label: string; value: string; set: (text: string) => void }) {
   const rate = parseRate(props.value);
-  return <TextField {...props} placeholder="not set" hint={rate ? `${byteRate(rate)} at each node` : "Bytes per second, such as 10 MB"} error={rate === undefined ? "Enter bytes per second, such as 500000, 10 MB or 2 MiB" : undefined} />;
+  const advice = isInBits(props.value) ? "This unit means bits. Enter bytes, with kB, MB or GB" : "Enter bytes per second, such as 500000, 10 MB or 2 MiB";
+  return <TextField {...props} placeholder="not set" hint={rate ? `${byteRate(rate)} at each node` : "Bytes per second, such as 10 MB"} error={rate === undefined ? advice : undefined} />;
 }
 
 /// Changes the rates of `quota`, or adds a quota if that is undefined.

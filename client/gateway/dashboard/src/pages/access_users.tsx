@@ -1,7 +1,7 @@
 // The list of users, and the dialogues that add one, change a password and delete one.
 
 import { useState } from "react";
-import { query } from "../api";
+import { query, segment } from "../api";
 import { change } from "../change";
 import { count, plural } from "../format";
 import { Action, CheckField, Dialog, TextField } from "../forms";
@@ -17,7 +17,7 @@ function generated(): string {
 }
 
 function userPath(name: string): string {
-  return `/v1/users/${encodeURIComponent(name)}`;
+  return `/v1/users/${segment(name)}`;
 }
 
 /// Adds a user, or changes the password of `user`.

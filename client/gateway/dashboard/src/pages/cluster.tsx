@@ -21,7 +21,7 @@ const SWATCHES = [["leader", "leader"], ["elected", "just elected"], ["insync", 
 const CELL = 11;
 const FLASH_MS = 4_000;
 
-/// Whether a node seems to be down. A slow one may miss the gateway's short timeout, but is fenced if it really stops.
+/// Whether a node seems to be down. A slow one may miss the gateway's timeout, but is fenced if it really stops.
 export function isSilent(node: ClusterNode): boolean {
   return !node.answers && !node.slow;
 }
@@ -99,6 +99,12 @@ function Replicas(props: { node: number; rows: PartitionRow[]; moved: Set<string
   );
 }
 
+/// `reasons` is undefined unless the gateway has checked the cluster as it is.
+function CanStop({ reasons }: { reasons: string[] | undefined }) {
+  if (reasons === undefined) return <div><dt>can stop</dt><dd className="muted" title="The cluster has not been checked in its current state">unknown</dd></div>;
+  return <div><dt>can stop</dt><dd title={reasons.join("; ")}>{reasons.length === 0 ? "yes" : "no"}</dd></div>;
+}
+
 function NodeMap({ live, now }: { live: Live; now: number }) {
   const cluster = live.cluster;
   const path = cluster === null ? null : `/v1/cluster/partitions${query({ size: MAX_DRAWN })}`;
@@ -137,9 +143,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
                 {node.rack !== "" && <div><dt>rack</dt><dd>{node.rack}</dd></div>}
                 {node.host !== undefined && <div><dt>host</dt><dd title={node.host}>{node.host}</dd></div>}
                 {node.version !== undefined && <div><dt>version</dt><dd title={node.version}>{node.version}</dd></div>}
-                {node.lossWouldStop !== undefined && node.state !== "fenced" && (
-                  <div><dt>can stop</dt><dd title={node.lossWouldStop.join("; ")}>{node.lossWouldStop.length === 0 ? "yes" : "no"}</dd></div>
-                )}
+                {node.state !== "fenced" && <CanStop reasons={live.status === "live" ? node.lossWouldStop : undefined} />}
                 {node.disk !== undefined && <div className="whole"><dt>disk</dt><dd title={node.disk.path}>{space(node.disk)}</dd></div>}
               </dl>
             </article>

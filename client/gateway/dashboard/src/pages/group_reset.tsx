@@ -1,7 +1,7 @@
 // The dialogue that resets the offsets of a group. It commits exactly the offsets of its preview.
 
 import { useState } from "react";
-import { request, useLoaded } from "../api";
+import { request, segment, useLoaded } from "../api";
 import { change } from "../change";
 import { count, dateTime, plural } from "../format";
 import { Action, Dialog, FieldRow, SelectField, TextField } from "../forms";
@@ -47,7 +47,7 @@ function ResetDialog({ group, topics, close }: { group: string; topics: string[]
   const [kind, setKind] = useState<To>("earliest");
   const [time, setTime] = useState(() => dateTime(Date.now() - 3_600_000).slice(0, 19).replace(" ", "T"));
   const [offset, setOffset] = useState("0");
-  const path = `/v1/groups/${encodeURIComponent(group)}`;
+  const path = `/v1/groups/${segment(group)}`;
   const timestamp = new Date(time).getTime();
   const isComplete = topic !== "" && /^\d{0,9}$/.test(partition) && (kind !== "time" || timestamp >= 0) && (kind !== "offset" || /^\d{1,15}$/.test(offset));
   const to = kind === "time" ? { timestamp } : kind === "offset" ? { offset: Number(offset) } : kind;

@@ -1,6 +1,6 @@
 // The dialogue that moves a group past one record. It commits exactly the offset of its preview.
 
-import { request, useLoaded } from "../api";
+import { request, segment, useLoaded } from "../api";
 import { change } from "../change";
 import { count } from "../format";
 import { Dialog } from "../forms";
@@ -10,7 +10,7 @@ import { ProblemMessage } from "../ui";
 import { Counting } from "./topic_usage";
 
 export function SkipDialog({ group, topic, partition, close }: { group: string; topic: string; partition: number; close: () => void }) {
-  const path = `/v1/groups/${encodeURIComponent(group)}`;
+  const path = `/v1/groups/${segment(group)}`;
   const body = JSON.stringify({ topic, partitions: [partition], to: { shift: 1 }, dryRun: true } satisfies Api.ResetRequest);
   const { data: preview, problem } = useLoaded(body, (signal) => request<Api.Reset>(`${path}/reset`, { method: "POST", body, signal }));
   const next = preview?.partitions.find((row) => row.skipped > 0)?.offset;

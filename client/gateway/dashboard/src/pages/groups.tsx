@@ -1,7 +1,7 @@
 // Consumer groups: members, assignments and lag.
 
 import { useEffect, useState } from "react";
-import { query, useLoad } from "../api";
+import { query, segment, useLoad } from "../api";
 import { change } from "../change";
 import { NONE, age, compact, count, dateTime, plural, rate } from "../format";
 import { Action, Dialog } from "../forms";
@@ -38,7 +38,7 @@ function TimeLag({ group }: { group: GroupSummary }) {
     return () => clearTimeout(timer);
   }, []);
   const hasOffsets = group.state !== "View" && group.partitions > 0;
-  const { data } = useLoad<GroupLag>(isInView && hasOffsets && group.lag > 0 ? `/v1/groups/${encodeURIComponent(group.group)}/lag` : null, TIME_LAG_RELOAD_MS);
+  const { data } = useLoad<GroupLag>(isInView && hasOffsets && group.lag > 0 ? `/v1/groups/${segment(group.group)}/lag` : null, TIME_LAG_RELOAD_MS);
   if (!hasOffsets) return NONE;
   return age(group.lag === 0 ? 0 : data?.lagMs);
 }
@@ -122,7 +122,7 @@ function DeleteGroup({ group, members, lag }: { group: string; members: number; 
   const [open, setOpen] = useState(false);
   const refusal = useRights("group", group).refusal("delete") ?? (members > 0 ? `Stop the group's ${plural(members, "member")} first` : undefined);
   const submit = async () => {
-    await change("DELETE", `/v1/groups/${encodeURIComponent(group)}`);
+    await change("DELETE", `/v1/groups/${segment(group)}`);
     go(link("groups"));
     return `Deleted group ${group}.`;
   };
@@ -210,7 +210,7 @@ function Figures({ name, group, lag, theme, changed }: { name: string; group: Gr
 }
 
 function Detail({ name, theme }: { name: string; theme: string }) {
-  const path = `/v1/groups/${encodeURIComponent(name)}`;
+  const path = `/v1/groups/${segment(name)}`;
   const { data: group, problem } = useLoad<Group>(path, 2_000);
   const { data: lag, problem: lagProblem, reload } = useLoad<GroupLag>(`${path}/lag`, 2_000);
   const isMissing = problem?.status === 404;

@@ -1,6 +1,6 @@
 // The charts of one topic or group. They need the right to describe the cluster, and are left out without it.
 
-import { useLoad } from "../api";
+import { segment, useLoad } from "../api";
 import { byteRate, compact, rate } from "../format";
 import type * as Api from "../openapi";
 import { Plot, type Series } from "../plot";
@@ -21,7 +21,7 @@ const LAG: Series<Api.GroupPoint>[] = [{ label: "lag", color: "orange", value: (
 /// Returns undefined if the user may not see the history, and no points while it is unknown.
 function useHistory<P>(of: "topics" | "groups", name: string): P[] | undefined {
   const isAllowed = useRights().may("describe");
-  const { data, problem } = useLoad<{ points: P[] }>(isAllowed ? `/v1/cluster/${of}/${encodeURIComponent(name)}/history` : null, RELOAD_MS);
+  const { data, problem } = useLoad<{ points: P[] }>(isAllowed ? `/v1/cluster/${of}/${segment(name)}/history` : null, RELOAD_MS);
   if (!isAllowed) return undefined;
   return data === undefined || problem !== undefined ? [] : data.points;
 }

@@ -1,7 +1,7 @@
 // Work queues: the unfinished records of each share group in each of its topics.
 
 import { useState } from "react";
-import { query, useLoad } from "../api";
+import { query, segment, useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, age, compact, count, plural } from "../format";
 import { Action, announce } from "../forms";
@@ -14,9 +14,10 @@ import { Badge, Empty, Panel, ProblemMessage, Prose, SearchBox, Stat, Tabs } fro
 import { RowsTable } from "../visible";
 import { CreateQueue, NotRedriven, Redrive, deadCount } from "./queue_changes";
 import { Holds, Jobs, SettleDialog, type Place } from "./queue_jobs";
+import { Letters } from "./queue_letters";
 import { useSettled } from "./topic_usage";
 
-const TABS: [string, string][] = [["partitions", "Partitions"], ["members", "Members"], ["settings", "Settings"], ["jobs", "Jobs"]];
+const TABS: [string, string][] = [["partitions", "Partitions"], ["members", "Members"], ["settings", "Settings"], ["jobs", "Jobs"], ["dead", "Dead letters"]];
 const STATES = [
   ["available", "Available", "wait for a worker or key"],
   ["locked", "Locked", "held by workers"],
@@ -72,13 +73,13 @@ function List() {
   );
 }
 
-function Views({ topic, queue, settle }: { topic: string; queue: Described; settle: (place: Place) => void }) {
+function Views({ path, topic, queue, settle, reload }: { path: string; topic: string; queue: Described; settle: (place: Place) => void; reload: () => void }) {
   const wanted = useParameters()("tab");
   const tab = TABS.find(([id]) => id === wanted)?.[0] ?? "partitions";
   const rows = queue.partitions.map((one) => ({ ...one, ...one.status, address: recordLink(topic, one.partition, one.startOffset) }));
   const settings = queue.configs?.map((setting) => ({ ...setting, source: setting.isDefault ? undefined : "set for this group" }));
   return (
-    <Panel title={<Tabs label="View" tabs={TABS} now={tab} go={(id) => setParameters({ tab: id === "partitions" ? "" : id, search: "", sort: "" })} />} aside={tab === "settings" && <ConfigSearch />}>
+    <Panel title={<Tabs label="View" tabs={TABS} now={tab} go={(id) => setParameters({ tab: id === "partitions" ? "" : id, search: "", sort: "", letter: "", from: "" })} />} aside={tab === "settings" && <ConfigSearch />}>
       {tab === "partitions" && (
         <RowsTable<(typeof rows)[number]>
           label="Partitions"
@@ -94,6 +95,7 @@ function Views({ topic, queue, settle }: { topic: string; queue: Described; sett
         />
       )}
       {tab === "jobs" && <Jobs partitions={queue.partitions} settle={settle} />}
+      {tab === "dead" && (queue.deadJobs?.topic === null ? <Empty title="No dead-letter topic">This group drops its dead jobs.</Empty> : <Letters path={path} topic={topic} changed={reload} />)}
       {tab === "members" && queue.members.length === 0 && <Empty title="No members">Only Kafka's share consumers join the group. Workers that use the SDK or HTTP are not listed.</Empty>}
       {tab === "members" && (
         <ul className="members">
@@ -106,7 +108,7 @@ function Views({ topic, queue, settle }: { topic: string; queue: Described; sett
 }
 
 function Detail({ topic, group }: { topic: string; group: string }) {
-  const path = `/v1/queues/${encodeURIComponent(topic)}/${encodeURIComponent(group)}`;
+  const path = `/v1/queues/${encodeURIComponent(topic)}/${segment(group)}`;
   const { data, problem, reload } = useLoad<WithStatus<Described>>(path, RELOAD_MS);
   const [place, setPlace] = useState<Place>();
   const [redriven, setRedriven] = useState<Api.RedriveResponse>();
@@ -121,7 +123,7 @@ function Detail({ topic, group }: { topic: string; group: string }) {
     <>
       <div className="page-head">
         <p className="crumbs"><a href={link("queues")}>Queues</a> / <a href={link("topics", topic)}>{topic}</a> / <strong>{group}</strong></p>
-        {letters !== undefined && <p className="muted">{letters === "" ? "No dead-letter topic: dead records are skipped" : <a href={link("topics", letters)} title={letters}>Show dead letters</a>}</p>}
+        {letters !== undefined && <p className="muted">{letters === "" ? "No dead-letter topic: dead records are skipped" : <a href={`${link("queues", topic, group)}?tab=dead`}>Show dead letters</a>}</p>}
         {dead?.topic && <Redrive path={path} topic={topic} letters={dead.topic} dead={dead} done={(result) => (setRedriven(result), reload())} />}
         {queue !== undefined && <Action refusal={refusal} onClick={() => setPlace(blocked === undefined ? { partition: 0 } : { partition: blocked.partition, offset: blocked.blockingOffset ?? 0 })}>Settle a job</Action>}
       </div>
@@ -142,7 +144,7 @@ function Detail({ topic, group }: { topic: string; group: string }) {
             <Stat label="Missed" value={compact(queue.status?.missed)} note="deleted while unfinished" tone={queue.status?.missed ? "bad" : undefined} />
             <Stat label="Oldest" value={age(queue.status?.oldestAgeMs)} note="unfinished record" />
           </div>
-          <Views topic={topic} queue={queue} settle={(job) => (refusal === undefined ? setPlace(job) : announce(refusal, "warn"))} />
+          <Views path={path} topic={topic} queue={queue} reload={reload} settle={(job) => (refusal === undefined ? setPlace(job) : announce(refusal, "warn"))} />
           <Holds partitions={queue.partitions} />
         </>
       )}

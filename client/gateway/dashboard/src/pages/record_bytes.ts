@@ -35,6 +35,7 @@ export const hex = (bytes: Uint8Array) => Array.from(bytes, (byte) => byte.toStr
 
 /// The beginning of a key or value, for one line.
 export function preview(part: StoredBytes): string {
+  if (part.decoder === "uuid") return part.decoded?.slice(1, -1) ?? "";
   if (part.decoded !== undefined || !isBinary(part)) return (part.decoded ?? part.text ?? "").slice(0, PREVIEW_CHARACTERS);
   return hex(bytesOf(part.base64 === undefined ? { text: part.text?.slice(0, 100) ?? "" } : { base64: part.base64.slice(0, 132) }));
 }
@@ -52,6 +53,7 @@ export function hexDump(bytes: Uint8Array): string {
 
 function members(name: "key" | "value", part: StoredBytes | null): string {
   if (part === null) return `"${name}":null`;
+  if (part.decoder !== undefined) return `"${name}":${part.decoded},"${name}Decoder":"${part.decoder}"`;
   if (part.decoded !== undefined) return `"${name}":${part.decoded.replace(/[\r\n]/g, "")},"${name}Schema":${JSON.stringify(part.schema)}`;
   if (part.text === undefined) return `"${name}":"${part.base64}","${name}Encoding":"base64"`;
   const { text } = part;
@@ -60,9 +62,9 @@ function members(name: "key" | "value", part: StoredBytes | null): string {
   return fitsLine ? `"value":${text}` : `"value":${JSON.stringify(text)},"valueEncoding":"text"`;
 }
 
-/// A record as one line of JSON, in the form that `POST /produce` accepts.
+/// A record as one line of JSON, in the form of the HTTP API. `POST /produce` accepts it unless it names a decoder.
 export function eventLine(record: StoredRecord): string {
-  const replaced = (["key", "value"] as const).filter((name) => record[name]?.decoded !== undefined).map((name) => `__${name}_schema_id`);
+  const replaced = (["key", "value"] as const).filter((name) => record[name]?.schema !== undefined).map((name) => `__${name}_schema_id`);
   const headers = new Map<string, unknown[]>();
   for (const { name, value } of record.headers) {
     if (!replaced.includes(name)) headers.set(name, [...(headers.get(name) ?? []), value === null ? null : (value.text ?? { base64: value.base64 })]);

@@ -1,11 +1,13 @@
-// Writes a stored record again, with the same bytes, to its own topic or to another one.
+// Writes a stored record again, with the same bytes, to its own topic or to another one. A dead letter leads to its
+// queue instead, where a redrive is counted.
 
 import { useState } from "react";
-import { useLoad } from "../api";
+import { query, useLoad } from "../api";
 import { change } from "../change";
 import { Action, Dialog, TextField } from "../forms";
 import type * as Api from "../openapi";
 import { useRights } from "../rights";
+import { link } from "../route";
 import { bytesOf, hex, type StoredBytes, type StoredRecord } from "./record_bytes";
 import { TOPIC_NAME } from "./topic_changes";
 import { outcome } from "./topic_produce";
@@ -49,9 +51,20 @@ function ResendDialog({ topic, record, sent, close }: { topic: string; record: S
   );
 }
 
+/// The address of a dead letter in the list of its queue; undefined for other records.
+function letterLink(topic: string, record: StoredRecord): string | undefined {
+  const header = (name: string) => record.headers.find((one) => one.name === `__dlq.errors.${name}`)?.value?.text;
+  const [source, group] = [header("topic"), header("group")];
+  // A job may have the headers of a letter that was copied back.
+  if (!source || !group || source === topic) return undefined;
+  return link("queues", source, group) + query({ tab: "dead", letter: `${record.partition}:${record.offset}` });
+}
+
 /// `sent` is called after a copy was written to the record's own topic.
 export function Resend(props: { topic: string; record: StoredRecord; sent: () => void }) {
   const [open, setOpen] = useState(false);
+  const letter = letterLink(props.topic, props.record);
+  if (letter !== undefined) return <a href={letter}>Redrive or discard this dead letter in its queue</a>;
   return (
     <div className="actions">
       <Action onClick={() => setOpen(true)}>Send again</Action>

@@ -3,11 +3,12 @@
 import { memo, useMemo, useState } from "react";
 import { query } from "../api";
 import { jsonLines } from "../diff";
-import { bytes, count, dateTime } from "../format";
+import { bytes, count, dateTime, unreordered } from "../format";
 import { announce } from "../forms";
 import { link, recordLink } from "../route";
-import { Badge, Tabs } from "../ui";
+import { Badge, Excerpt, Tabs } from "../ui";
 import { bytesOf, hex, hexDump, isBinary, isJson, preview, save, timeOf, type StoredBytes, type StoredRecord } from "./record_bytes";
+import type { Decoder } from "./record_decoders";
 import { Resend } from "./record_resend";
 
 /// Longer contents are cut, because a browser needs seconds to lay them out.
@@ -31,8 +32,8 @@ function render(part: StoredBytes, raw: Uint8Array, view: View): string {
   return jsonLines((view === "decoded" ? part.decoded : part.text) ?? "").join("\n");
 }
 
-function headerText(value: StoredBytes): string | undefined {
-  if (!isBinary(value)) return value.text;
+function headerText(value: StoredBytes): string {
+  if (!isBinary(value)) return value.text ?? "";
   const raw = bytesOf(value);
   return hex(raw.subarray(0, MAX_HEX_BYTES)) + (raw.length > MAX_HEX_BYTES ? ` … (${bytes(raw.length)})` : "");
 }
@@ -54,6 +55,7 @@ function Part({ name, topic, record, part }: { name: "Key" | "Value"; topic: str
         <span className="muted" title={`${count(raw.length)} bytes`}>
           {bytes(raw.length)}
           {schema !== undefined && <>, decoded with <a href={link("schemas") + query({ id: schema.id, guid: schema.guid, prefer: `${topic}-${word}` })}>schema {schema.id}</a></>}
+          {part.decoder !== undefined && <>, as {part.decoder}</>}
           {schema?.message !== undefined && <>, message <code>{schema.message}</code></>}
         </span>
         <span className="pager">
@@ -62,7 +64,7 @@ function Part({ name, topic, record, part }: { name: "Key" | "Value"; topic: str
         </span>
       </header>
       {part.error !== undefined && <p className="undecoded"><strong>{name} not decoded:</strong> {part.error}</p>}
-      <pre className={view} tabIndex={0}>{view === "hex" ? text : text.slice(0, MAX_CHARACTERS)}</pre>
+      <pre className={view} tabIndex={0}>{view === "hex" ? text : unreordered(text.slice(0, MAX_CHARACTERS))}</pre>
       {view === "text" && part.text === undefined && <p className="muted">The bytes are not UTF-8. Hex shows those that are replaced here.</p>}
       {isCut && <p className="muted">This is the beginning. Save has all bytes.</p>}
     </section>
@@ -76,8 +78,9 @@ function SchemaBadge({ value, amongSchemas }: { value: StoredBytes; amongSchemas
 }
 
 /// `amongSchemas` tells that other values of the list have a schema. `sent` is called when the topic has got a copy.
-export const RecordRow = memo(function RecordRow(props: { topic: string; record: StoredRecord; isWanted: boolean; amongSchemas: boolean; sent: () => void }) {
+export const RecordRow = memo(function RecordRow(props: { topic: string; record: StoredRecord; isWanted: boolean; amongSchemas: boolean; keyDecoder: Decoder | undefined; valueDecoder: Decoder | undefined; sent: () => void }) {
   const { topic, record, isWanted } = props;
+  const { keyDecoder, valueDecoder } = props;
   const [open, setOpen] = useState(isWanted);
   const { key, value, headers } = record;
   const time = dateTime(timeOf(record));
@@ -86,10 +89,13 @@ export const RecordRow = memo(function RecordRow(props: { topic: string; record:
       <button type="button" className="record" aria-expanded={open} onClick={() => setOpen(!open)}>
         <time>{time}</time>
         <span className="place"><span className="partition">{record.partition}</span>:<span className="offset">{record.offset}</span></span>
-        <span className="key">{key === null ? <i>no key</i> : preview(key)}</span>
+        <span className="key">
+          {key?.error !== undefined && keyDecoder !== undefined && <Badge tone="warn" title={key.error}>not decoded</Badge>}
+          {key === null ? <i>no key</i> : <Excerpt text={preview(key)} />}
+        </span>
         <span className="value">
           {value !== null && <SchemaBadge value={value} amongSchemas={props.amongSchemas} />}
-          {value === null ? <i>no value (tombstone)</i> : preview(value)}
+          {value === null ? <i>no value (tombstone)</i> : <Excerpt text={preview(value)} />}
         </span>
       </button>
       {open && (
@@ -103,14 +109,14 @@ export const RecordRow = memo(function RecordRow(props: { topic: string; record:
                 <dl>
                   {headers.map((header, index) => (
                     <div key={index}>
-                      <dt>{header.name}</dt>
-                      <dd>{header.value === null ? <i>no value</i> : headerText(header.value)}</dd>
+                      <dt><Excerpt text={header.name} /></dt>
+                      <dd>{header.value === null ? <i>no value</i> : <Excerpt text={headerText(header.value)} />}</dd>
                     </div>
                   ))}
                 </dl>
               </section>
             )}
-            <a href={recordLink(topic, record.partition, record.offset)}>Link to offset {record.offset} of partition {record.partition}</a>
+            <a href={recordLink(topic, record.partition, record.offset) + query({ keyDecoder, valueDecoder }).replace("?", "&")}>Link to offset {record.offset} of partition {record.partition}</a>
             <Resend topic={topic} record={record} sent={props.sent} />
           </div>
         </div>

@@ -20,6 +20,8 @@ const RETRY_MS = 2_000;
 /// The members of a request that stay the same during a search.
 export interface Search {
   filter: string;
+  keyDecoder?: Api.PartDecoder | undefined;
+  valueDecoder?: Api.PartDecoder | undefined;
   order: "newest" | "oldest";
   partition: number | undefined;
   offset: number | undefined;

@@ -6,6 +6,7 @@ import { bytes, count, plural } from "../format";
 import { CheckField } from "../forms";
 import { setParameters, useParameters } from "../route";
 import { Empty, Field, ProblemMessage } from "../ui";
+import { DECODERS, decoderOf } from "./record_decoders";
 import { Download } from "./record_download";
 import { RecordRow } from "./record_row";
 import { MAX_SHOWN, useSearch, type Results, type Search } from "./record_search";
@@ -37,6 +38,8 @@ function searchOf(parameter: (name: string) => string): { search: Search; start:
   const start = (["offset", "time", "before"] as const).find((name) => whole(parameter(name)) !== undefined) ?? (parameter("start") === "oldest" ? "oldest" : "newest");
   const search: Search = {
     filter: parameter("filter").trim(),
+    keyDecoder: decoderOf(parameter("keyDecoder")),
+    valueDecoder: decoderOf(parameter("valueDecoder")),
     order: start === "newest" || start === "before" ? "newest" : "oldest",
     partition: whole(parameter("partition")) ?? (start === "offset" ? 0 : undefined),
     offset: start === "offset" ? whole(parameter(start)) : undefined,
@@ -48,6 +51,8 @@ function searchOf(parameter: (name: string) => string): { search: Search; start:
 
 interface Draft {
   filter: string;
+  keyDecoder: string;
+  valueDecoder: string;
   partition: string;
   start: Start;
   time: string;
@@ -55,7 +60,19 @@ interface Draft {
 }
 
 function draftOf(search: Search, start: Start): Draft {
-  return { filter: search.filter, partition: String(search.partition ?? ""), start, time: local(search.timestamp ?? Date.now() - 3_600_000), offset: String(search.offset ?? 0) };
+  const decoders = { keyDecoder: search.keyDecoder ?? "", valueDecoder: search.valueDecoder ?? "" };
+  return { filter: search.filter, ...decoders, partition: String(search.partition ?? ""), start, time: local(search.timestamp ?? Date.now() - 3_600_000), offset: String(search.offset ?? 0) };
+}
+
+function DecoderField({ label, value, set }: { label: string; value: string; set: (value: string) => void }) {
+  return (
+    <Field label={label}>
+      <select className="decoder" value={value} onChange={(event) => set(event.target.value)}>
+        <option value="">Automatic</option>
+        {Object.entries(DECODERS).map(([name, title]) => <option key={name} value={name}>{title}</option>)}
+      </select>
+    </Field>
+  );
 }
 
 function SearchForm({ search, start, partitions, again }: { search: Search; start: Start; partitions: number; again: () => void }) {
@@ -70,7 +87,7 @@ function SearchForm({ search, start, partitions, again }: { search: Search; star
     const partition = next.partition || at("offset", "0");
     const places = { start: at("oldest", "oldest"), time: at("time", ms), before: at("before", ms), offset: at("offset", String(Number(next.offset))) };
     again();
-    setParameters({ filter: next.filter.trim(), partition, ...places, ...(next.start === "newest" ? {} : { follow: "" }) });
+    setParameters({ filter: next.filter.trim(), keyDecoder: next.keyDecoder, valueDecoder: next.valueDecoder, partition, ...places, ...(next.start === "newest" ? {} : { follow: "" }) });
   };
   const edit = (changes: Partial<Draft>, isFinal = false) => {
     setEdited({ address, draft: { ...draft, ...changes } });
@@ -97,6 +114,8 @@ function SearchForm({ search, start, partitions, again }: { search: Search; star
         </Field>
         {draft.start === "offset" && <Field label="Offset"><input type="number" min={0} required value={draft.offset} onChange={(event) => edit({ offset: event.target.value })} /></Field>}
         {hasTime && <Field label="Local time"><input type="datetime-local" step={1} max="9999-12-31T23:59:59" required value={draft.time} onChange={(event) => edit({ time: event.target.value })} /></Field>}
+        <DecoderField label="Key decoder" value={draft.keyDecoder} set={(keyDecoder) => edit({ keyDecoder }, true)} />
+        <DecoderField label="Value decoder" value={draft.valueDecoder} set={(valueDecoder) => edit({ valueDecoder }, true)} />
         <span className="actions">
           <button type="submit" className="primary">Search</button>
           <button type="button" aria-expanded={showsHelp} onClick={() => setShowsHelp(!showsHelp)}>Syntax</button>
@@ -124,7 +143,7 @@ function Warnings({ search, results: { last, undecoded, deleted, heldBack, skipp
     deleted > 0 && `Up to ${plural(deleted, "record")} could not be read: retention or a purge came first.`,
     heldBack > 0 && `An open transaction holds back ${plural(heldBack, "record")}, which may include those of other producers.`,
     last?.schemaError !== undefined && `Shown as stored: ${last.schemaError}.`,
-    undecoded > 0 && `${plural(undecoded, "record")} with a schema could not be decoded, so the filter saw only the stored bytes.`,
+    undecoded > 0 && `${plural(undecoded, "record")} could not be decoded, so the filter saw only the stored bytes.`,
   ];
   const notes = [
     search.timestamp !== undefined && "The list begins where each partition first passes this time. A record that was written later counts as later, whatever its timestamp.",
@@ -176,7 +195,7 @@ function Found({ topic, search, follows, again }: { topic: string; search: Searc
       {records.length === 0 && <NoRecords search={search} results={results} follows={follows} />}
       {records.length > 0 && <div className="record-head" aria-hidden="true"><span>Time</span><span className="place">Partition:offset</span><span>Key</span><span>Value</span></div>}
       <ol className="records" aria-label="Records" onKeyDown={moveFocus}>
-        {records.map((record) => <RecordRow key={`${record.partition}-${record.offset}`} topic={topic} record={record} isWanted={record.offset === search.offset} amongSchemas={amongSchemas} sent={again} />)}
+        {records.map((record) => <RecordRow key={`${record.partition}-${record.offset}`} topic={topic} record={record} isWanted={record.offset === search.offset} amongSchemas={amongSchemas} keyDecoder={search.keyDecoder} valueDecoder={search.valueDecoder} sent={again} />)}
       </ol>
       {continues && (records.length > 0 || !(isFiltered || running)) && (
         <p className="record-foot">
@@ -207,7 +226,7 @@ export function Records({ topic, partitions, version }: { topic: string; partiti
   const again = useCallback(() => setRuns((count) => count + 1), []);
   // Only a phone folds the form away.
   const [showsTools, setShowsTools] = useState(search.filter !== "");
-  const narrowed = [search.filter, search.partition !== undefined && `partition ${search.partition}`].filter(Boolean).join(", ");
+  const narrowed = [search.filter, search.partition !== undefined && `partition ${search.partition}`, search.keyDecoder && `keys as ${search.keyDecoder}`, search.valueDecoder && `values as ${search.valueDecoder}`].filter(Boolean).join(", ");
   return (
     <div className={showsTools ? "" : "tools-folded"}>
       <button type="button" className="quiet tools-toggle" aria-expanded={showsTools} onClick={() => setShowsTools(!showsTools)}>
