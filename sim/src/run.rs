@@ -310,13 +310,16 @@ fn whole(
         let faults = if scenario.is_some() { Vec::new() } else { draw_faults(harness, options) };
         return linked::run(harness, plan, options, faults);
     }
-    if scenario.is_none() && harness.plan.has_applications {
+    if harness.plan.has_applications {
         // Applications do not write their reads and commits into the history.
         let oracle = invariants::of_nodes_and_bucket(false, harness.world.bucket());
         harness.world.replace_oracle(oracle);
         harness.form()?;
         harness.make_topics()?;
-        let checks = explore(harness, options)?;
+        let checks = match scenario {
+            Some(scenario) => (scenario.script)(harness).map(|()| Vec::new())?,
+            None => explore(harness, options)?,
+        };
         harness.heal();
         harness.converge()?;
         return finish(harness, checks);

@@ -2,6 +2,7 @@
 
 mod access;
 mod bystander;
+mod careless;
 mod cluster;
 mod in_turmoil;
 mod orders;

@@ -1,7 +1,9 @@
 //! Groups of [workers](crate::workload::applications::worker) replace the usual clients, while their topics grow and are
-//! created again. I42 checks the run.
+//! created again. I42 checks the run. The [careless programs](super::careless) work beside them, on topics of
+//! their own.
 
 use super::Condition;
+use super::careless::{ALL_CLIENTS, CarelessClients};
 use super::common::{before_faults, draw_ms};
 use super::shell::{SETTLING, Shell, read_logs, retry_without_faults, run_calm, settle};
 use crate::harness::Harness;
@@ -9,9 +11,11 @@ use crate::harness::controls::hosts;
 use crate::history::{Attempt, Tp};
 use crate::invariants::i28_backup::{Log, guarantees};
 use crate::invariants::i42_applications::Applications;
+use crate::invariants::i65_independent_callers::Health;
 use crate::seeds::Seed;
 use crate::workload::Signal;
 use crate::workload::applications::Deployment;
+use crate::workload::applications::careless;
 use crate::workload::applications::jobs::{self, DRAFTS, JOBS};
 use crate::workload::applications::worker::Style;
 use crate::world::Failure;
@@ -28,8 +32,8 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(3);
 
 pub const APPLICATIONS: Condition = Condition {
     name: "applications",
-    about: "groups consume in the ways that the manual shows, while their topics grow and are created again",
-    setup: |plan, _| plan.use_applications(jobs::topics()),
+    about: "programs use the SDK as the manual shows, or carelessly, while topics grow and are created again",
+    setup: |plan, _| plan.use_applications([jobs::topics(), careless::topics(3)].concat()),
     script,
     check,
 };
@@ -56,9 +60,11 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         world.add_client(&name, style.software(&workers, harness.plan.assignor));
         names.push(name);
     }
-    harness.of_condition = Some(Box::new(writers));
+    let careless = CarelessClients::start(harness, &writers.oracle, ALL_CLIENTS);
     // Under heavy faults, groups do little and few changes of topics succeed.
     before_faults(harness, |harness| harness.run_for(draw_ms(&mut rng, 8_000..20_000)))?;
+    careless.oracle.set_health(Health::Faulty);
+    harness.of_condition = Some(Box::new((writers, careless)));
     // The usual faults rarely cut a client off for longer than its session.
     names.shuffle(&mut rng);
     for name in names.into_iter().take(2) {
@@ -70,13 +76,16 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 }
 
 fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
-    let writers = harness.of_condition.take().and_then(|kept| kept.downcast::<Deployment>().ok());
-    let Deployment { stop, oracle, .. } = *writers.expect("the script has left it");
+    let kept =
+        harness.of_condition.take().and_then(|kept| kept.downcast::<(Deployment, CarelessClients)>().ok());
+    let (Deployment { stop, oracle, .. }, careless) = *kept.expect("the script has left them");
+    careless.oracle.set_health(Health::Healed);
     stop.set();
     harness.until(SETTLING, "the writers did not end", |harness| {
         let running = WRITERS.into_iter().find(|name| harness.world.client_is_running(name));
         running.map_or(Ok(()), |name| Err(format!("{name} still runs")))
     })?;
+    careless.finish(harness)?;
     let logs = write_last_records(harness, &oracle)?;
     for (tp, guarantees) in guarantees(&harness.history) {
         if let Some((offset, attempt)) = guarantees.first_missing(&logs[&tp]) {
@@ -102,7 +111,7 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     settle(harness)
 }
 
-/// Writes to each partition without acknowledgements, and returns the final logs.
+/// Writes to each partition of the workers without acknowledgements, and returns the final logs.
 fn write_last_records(
     harness: &mut Harness<'_>,
     oracle: &Applications,
@@ -114,8 +123,8 @@ fn write_last_records(
     harness.converge()?;
     let before = harness.agreed();
     let recorder = harness.world.recorder().clone();
-    let records: Vec<(Tp, Attempt)> =
-        before.partitions.keys().map(|tp| (tp.clone(), recorder.new_attempt())).collect();
+    let partitions = before.partitions.keys().filter(|tp| [JOBS, DRAFTS].contains(&&*tp.topic));
+    let records: Vec<(Tp, Attempt)> = partitions.map(|tp| (tp.clone(), recorder.new_attempt())).collect();
     retry_without_faults(harness, "records cannot be sent", |harness| {
         let records = records.clone();
         run_calm(harness, &shell, async move |client| jobs::send_and_close(client, records).await)

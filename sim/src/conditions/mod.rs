@@ -8,6 +8,7 @@
 mod applications;
 pub(crate) mod backup;
 mod backup_bucket;
+pub(crate) mod careless;
 pub(crate) mod command_effects;
 pub(crate) mod command_runner;
 pub(crate) mod common;

@@ -3,6 +3,7 @@
 //! ([`crate::observe`]) and their disks ([`crate::copies`]).
 
 pub mod batch;
+pub(crate) mod careless_oracle;
 mod commits;
 pub mod i01_durability;
 mod i02_one_value;
@@ -69,6 +70,10 @@ mod i59_true_verdict;
 pub(crate) mod i60_live_members;
 pub(crate) mod i61_marks;
 pub(crate) mod i62_bystander;
+mod i63_open_records;
+pub(crate) mod i64_reported_losses;
+pub(crate) mod i65_independent_callers;
+pub(crate) mod i66_dropped_calls;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;

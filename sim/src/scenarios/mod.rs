@@ -3,6 +3,7 @@
 
 mod access;
 mod bit_rot;
+mod careless;
 pub(crate) mod common;
 mod copies;
 mod disk;
@@ -186,6 +187,14 @@ static SCENARIOS: &[Scenario] = &[
     neighbours::FLOODED_FOLLOWERS,
     neighbours::PRODUCER_CHURN,
     neighbours::STALLED_READER,
+    careless::HELD_RECORDS,
+    careless::UNREAD_RESULTS,
+    careless::IDLE_LOOKUP,
+    careless::IDLE_SEND,
+    careless::IDLE_COMMIT,
+    careless::IDLE_QUEUE,
+    careless::OVERTAKEN_REPLAY,
+    careless::CANCELLED_CALLS,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -250,7 +259,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/internals/hazards.md`.
-    const HAZARDS: u8 = 79;
+    const HAZARDS: u8 = 80;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

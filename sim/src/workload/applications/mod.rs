@@ -2,6 +2,7 @@
 //! started again. An error that no retry can fix fails the run (I42).
 
 pub mod billing;
+pub(crate) mod careless;
 pub mod jobs;
 pub mod worker;
 
