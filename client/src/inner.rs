@@ -20,6 +20,7 @@ use std::time::Duration;
 use strandline_wire::v1;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
+use tracing::Instrument;
 
 /// A function that returns the time in milliseconds since the Unix epoch.
 pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
@@ -426,9 +427,10 @@ pub(crate) async fn run_in_task<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let (sender, result) = oneshot::channel();
-    let _task = Task::spawn(async move {
+    let task = async move {
         let _ = sender.send(work.await);
-    });
+    };
+    let _task = Task::spawn(task.in_current_span());
     result.await.ok()
 }
 
@@ -558,6 +560,32 @@ mod tests {
         assert!(futures::FutureExt::now_or_never(&mut parked).is_none());
         tokio::time::timeout(timeout, has_received).await.unwrap().unwrap();
         parked.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn views_that_are_not_polled_hold_up_no_other_call() {
+        let (broker, _server, client) = Broker::start();
+        // Together, the responses exceed the flow-control window of the connection.
+        broker.create(&"t".repeat(3 << 20), &[0]);
+        let admin = client.build().unwrap().admin();
+        let go = Arc::new(Notify::new());
+        (0..8).for_each(|_| broker.inject("metadata", Fault::Wait(go.clone())));
+        let within = Duration::from_secs(5);
+        let mut idle =
+            futures::future::join_all((0..8).map(|_| admin.node_view("broker-1:7070", true, within)));
+        assert!(tokio::time::timeout(Duration::from_millis(100), &mut idle).await.is_err());
+        go.notify_waiters();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        admin.node_view("broker-1:7070", false, Duration::from_secs(1)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn work_in_a_task_runs_in_the_span_of_its_caller() {
+        let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
+        let span = tracing::info_span!("caller");
+        let caller = span.id().unwrap();
+        let work = super::run_in_task(async { tracing::Span::current().id() });
+        assert_eq!(tracing::Instrument::instrument(work, span).await, Some(Some(caller)));
     }
 
     #[test]

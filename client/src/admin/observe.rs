@@ -6,6 +6,7 @@
 
 use super::Admin;
 use crate::error::{Error, Result};
+use crate::inner::call_in_task;
 use crate::metadata::{Broker, TopicDescription};
 use crate::types::{TopicPartition, id_bytes, id_from};
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ impl Admin {
     pub async fn node_view(&self, address: &str, topics: bool, within: Duration) -> Result<NodeView> {
         let mut wire = self.client.inner.wire(address)?;
         let request = v1::MetadataRequest { all_topics: topics, ..Default::default() };
-        let response = match tokio::time::timeout(within, wire.metadata(request)).await {
+        let response = match tokio::time::timeout(within, call_in_task(wire.metadata(request))).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => return Err(Error::from_status(&status, address).without_effect()),
             Err(_) => {
@@ -157,7 +158,7 @@ impl Admin {
                         isolation: crate::Isolation::Uncommitted.wire(),
                     };
                     let mut wire = wire.clone();
-                    match tokio::time::timeout(within, wire.list_offsets(request)).await {
+                    match tokio::time::timeout(within, call_in_task(wire.list_offsets(request))).await {
                         Ok(Ok(response)) => results.extend(response.into_inner().partitions),
                         _ => break,
                     }

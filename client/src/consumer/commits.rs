@@ -16,14 +16,14 @@ use super::progress::{Commit, Commits};
 use super::shared::{SharedState, State};
 use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::inner::Task;
+use crate::inner::run_in_task;
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Partitions whose offsets were refused, each with the reason. All others were committed.
@@ -41,16 +41,15 @@ impl ConsumerHandle {
     ///   continue, and commit again.
     /// * [`ErrorKind::Invalid`]: the consumer has no group.
     /// * [`ErrorKind::TimedOut`]: the position after a seek is not known. The other partitions are committed.
-    /// * [`ErrorKind::Unacknowledged`]: a [seek](Self::seek) has left a record behind that was given back, or has not
-    ///   been acknowledged for `max_poll_interval`. Its partition is committed up to that record, and the other
-    ///   partitions are committed.
+    /// * [`ErrorKind::Unacknowledged`]: a [seek](Self::seek) has left a record behind that an earlier seek had asked
+    ///   for again. Its partition is committed up to that record, and the other partitions are committed.
     pub async fn commit(&self) -> Result<()> {
         self.group_name()?;
         // Records that are handed out while this commit waits for its turn are not processed yet.
-        self.everything(&mut self.shared.state.lock());
+        self.mark_all_processed(&mut self.shared.state.lock());
         let handle = self.for_task();
         let steps = self.shared.client.inner.operation(async move { handle.commit_processed().await });
-        run_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
+        commit_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
     }
 
     /// Returns a handle that does not keep a dropped consumer in its group.
@@ -103,7 +102,7 @@ impl ConsumerHandle {
         let handle = self.for_task();
         let offsets = offsets.clone();
         let steps = async move { handle.commit_chosen(&offsets, end).await };
-        run_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
+        commit_in_task(Box::pin(steps)).await.inspect_err(|error| self.note_reported(error))
     }
 
     async fn commit_chosen(
@@ -140,7 +139,7 @@ impl ConsumerHandle {
         self.group_name()?;
         {
             let mut state = self.shared.state.lock();
-            let commits = self.everything(&mut state);
+            let commits = self.mark_all_processed(&mut state);
             commits.values().for_each(|commit| commit.requested());
             self.shared.group.deferred.lock().extend(commits);
         }
@@ -149,7 +148,7 @@ impl ConsumerHandle {
     }
 
     /// Returns the positions of all partitions and marks them as processed.
-    fn everything(&self, state: &mut State) -> Commits {
+    fn mark_all_processed(&self, state: &mut State) -> Commits {
         let commits = state.positions.offsets(false, &|_| true);
         commits.iter().for_each(|(tp, commit)| state.positions.consume_to(tp, &commit.position));
         commits
@@ -327,18 +326,13 @@ impl ConsumerHandle {
 
 /// Runs a commit in a task, so that it releases [`GroupState::committing`] even if its caller is not polled. Dropping
 /// the future ends the task.
-async fn run_in_task(mut commit: BoxFuture<'static, Result<()>>) -> Result<()> {
+async fn commit_in_task(mut commit: BoxFuture<'static, Result<()>>) -> Result<()> {
     // The first poll queues for the lock, so commits keep the order of their calls. Tasks may start in any order.
     if let Poll::Ready(result) = std::future::poll_fn(|cx| Poll::Ready(commit.as_mut().poll(cx))).await {
         return result;
     }
-    let (respond, response) = oneshot::channel();
-    let _task = Task::spawn(async move {
-        let _ = respond.send(commit.await);
-    });
-    response
-        .await
-        .unwrap_or_else(|_| Err(Error::indeterminate("the task of the commit ended without a result")))
+    let result = run_in_task(commit).await;
+    result.unwrap_or_else(|| Err(Error::indeterminate("the task of the commit ended without a result")))
 }
 
 /// Commits that waited in the background and are part of a commit in progress. If that fails or its future is

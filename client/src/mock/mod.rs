@@ -267,11 +267,13 @@ impl State {
                 ..Default::default()
             },
         };
+        let names =
+            if request.all_topics { self.topics.keys().cloned().collect() } else { request.topics.clone() };
         MetadataResponse {
             cluster_id: "mock".into(),
             metadata_index: self.index,
             brokers: vec![BrokerInfo { id: 1, grpc: "broker-1:7070".into(), ..Default::default() }],
-            topics: request.topics.iter().map(describe).collect(),
+            topics: names.iter().map(describe).collect(),
             ..Default::default()
         }
     }
