@@ -119,7 +119,8 @@ impl ConsumerBuilder {
     ///
     /// A rebalance does not wait for unacknowledged records. The next owner of the partition reads them
     /// again, unless a [`RebalanceListener`] waits for them. If the partition returns to this consumer, they still hold
-    /// back its commits, unless the group has committed past them or the log no longer has them.
+    /// back its commits, unless the group has committed past them, the listener seeks past them in
+    /// [`on_assigned`](RebalanceListener::on_assigned), or the log no longer has them.
     ///
     /// ```no_run
     /// use futures::StreamExt;

@@ -1,6 +1,7 @@
 //! The consumer's methods for subscriptions and positions. Those for commits are in [`super::commits`].
 
 use super::heartbeat::LeaveOnDrop;
+use super::listener::chooses_start_of;
 use super::losses::LossContext;
 use super::positions::Positions;
 use super::progress::Lag;
@@ -162,11 +163,12 @@ impl ConsumerHandle {
     /// With [`acknowledge_records`](super::ConsumerBuilder::acknowledge_records), no seek lets a commit pass a record
     /// that was handed out and not acknowledged, even before a rebalance. While such a record is before the new
     /// position, commits stay at it, and `close` fails with
-    /// [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged). Acknowledge a record to skip it.
+    /// [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged). Acknowledge a record to skip it. Only a seek in
+    /// [`on_assigned`](super::RebalanceListener::on_assigned) skips the records of an earlier assignment.
     ///
     /// A worker may still be processing that record. So `commit` fails in the same way only if the application has asked
-    /// for the record again with a seek to its offset, or after
-    /// [`max_poll_interval`](super::ConsumerBuilder::max_poll_interval).
+    /// for the record again with a seek to its offset. [`take_lost_progress`](Self::take_lost_progress) returns any
+    /// other record once it has held back commits for 10 seconds.
     ///
     /// For example, records 3 and 5 fail, and two workers seek to 3 and then to 5. Reading continues at 5, and
     /// commits stay at 3. To read failed records again, seek to the lowest of their offsets. To skip one, call
@@ -181,7 +183,14 @@ impl ConsumerHandle {
         {
             return Err(Error::invalid(format!("offset {offset} is invalid: offsets are not negative")));
         }
+        self.note_chosen_start(partition, to);
         self.assigned(partition, |positions| positions.seek(partition, to))
+    }
+
+    fn note_chosen_start(&self, partition: &TopicPartition, start: OffsetSpec) {
+        if chooses_start_of(partition) {
+            self.shared.state.lock().positions.note_chosen_start(partition, start);
+        }
     }
 
     /// Moves the position of a partition to one that [`position_with_epoch`](Self::position_with_epoch)
@@ -196,6 +205,7 @@ impl ConsumerHandle {
         let Some(epoch) = place.leader_epoch.filter(|_| place.offset >= 0) else {
             return self.seek(partition, OffsetSpec::Offset(place.offset));
         };
+        self.note_chosen_start(partition, OffsetSpec::Offset(place.offset));
         self.assigned(partition, |positions| positions.resume(partition, place.offset, epoch))
     }
 

@@ -4,6 +4,25 @@ use super::handle::ConsumerHandle;
 use crate::types::TopicPartition;
 use async_trait::async_trait;
 
+tokio::task_local! {
+    /// The partitions of the running [`RebalanceListener::on_assigned`].
+    static NEW_PARTITIONS: Vec<TopicPartition>;
+}
+
+/// Tells the listener of new partitions, in which its seeks choose the start.
+pub(super) async fn notify_assigned(
+    listener: &dyn RebalanceListener,
+    consumer: &ConsumerHandle,
+    partitions: &[TopicPartition],
+) {
+    NEW_PARTITIONS.scope(partitions.to_vec(), listener.on_assigned(consumer, partitions)).await;
+}
+
+/// Whether the caller is the listener that is being told of this partition. A worker may seek at the same time.
+pub(super) fn chooses_start_of(partition: &TopicPartition) -> bool {
+    NEW_PARTITIONS.try_with(|partitions| partitions.contains(partition)).unwrap_or(false)
+}
+
 /// Callbacks for changes of the partitions that a group assigns to this member. Set with
 /// [`ConsumerBuilder::rebalance_listener`](super::ConsumerBuilder::rebalance_listener). All methods have
 /// default implementations.
@@ -38,8 +57,11 @@ pub trait RebalanceListener: Send + Sync + 'static {
     }
 
     /// Called after partitions were assigned, before their first record is handed out. With a cooperative
-    /// assignor, `partitions` holds only the new ones, and may be empty. The listener may seek in them. Does
-    /// nothing by default.
+    /// assignor, `partitions` holds only the new ones, and may be empty. Does nothing by default.
+    ///
+    /// The listener may seek in them, for example to offsets that the application stores itself. Unacknowledged records
+    /// of an earlier assignment before that start then hold back no commit. After a seek to the end or to a timestamp,
+    /// none of them does.
     async fn on_assigned(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
         let _ = (consumer, partitions);
     }

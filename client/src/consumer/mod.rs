@@ -122,8 +122,7 @@ impl std::ops::Deref for Consumer {
 
 impl Consumer {
     fn start(client: Client, options: Options, reset: AutoOffsetReset, runtime: Handle) -> Consumer {
-        let positions =
-            Positions::new(reset).acknowledged_singly(options.acknowledge_records, options.max_poll_interval);
+        let positions = Positions::new(reset).acknowledged_singly(options.acknowledge_records);
         let shared = SharedState::new(client, options, positions);
         let mut tasks = vec![Task::spawn(guard(shared.clone(), fetcher::Fetcher::new(shared.clone()).run()))];
         if shared.options.group.is_some() {

@@ -10,6 +10,7 @@ use super::group_state::Mode;
 use super::handle::ConsumerHandle;
 use super::heartbeat::leave;
 use super::join::{JoinFailure, JoinResult, join_and_sync};
+use super::listener::notify_assigned;
 use super::losses::{LossContext, check_missed};
 use super::membership::{Cause, Membership, Partitions, Step};
 use super::positions::LastPositions;
@@ -341,7 +342,7 @@ impl Driver {
                         state.positions.fall_back_to(std::mem::take(&mut self.last_positions));
                     });
                     if let Some(listener) = &self.shared.options.listener {
-                        listener.on_assigned(&self.handle(), &list).await;
+                        notify_assigned(&**listener, &self.handle(), &list).await;
                     }
                 }
                 Step::Open => self.shared.open_gate(),

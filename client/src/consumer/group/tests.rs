@@ -662,7 +662,7 @@ async fn two_seeks_do_not_commit_past_the_first_failed_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_behind_a_seek_fails_a_commit_only_after_max_poll_interval() {
+async fn a_slow_worker_behind_a_seek_is_reported_and_fails_no_commit() {
     for to in [OffsetSpec::Offset(3), OffsetSpec::Offset(5), OffsetSpec::Latest] {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[10]);
@@ -684,7 +684,9 @@ async fn a_record_behind_a_seek_fails_a_commit_only_after_max_poll_interval() {
         assert_eq!(consumer.take_lost_progress()[0].cause.kind(), &left_behind);
         consumer.pause(&tp("t", 0)).unwrap();
         assert!(consumer.poll(1, Duration::from_secs(5)).await.unwrap().is_empty());
-        assert_eq!(consumer.commit().await.unwrap_err().kind(), &left_behind);
+        // The worker has taken longer than `max_poll_interval`.
+        consumer.commit().await.unwrap();
+        assert_eq!(broker.committed("t", 0), Some(2));
         assert_eq!(consumer.close().await.unwrap_err().kind(), &left_behind);
     }
 }
@@ -842,6 +844,68 @@ async fn records_of_cancelled_workers_hold_nothing_back_when_their_partition_ret
         consumer.close().await.unwrap();
         assert_eq!(commits(&broker), [10]);
     }
+}
+
+/// Starts each assignment but the first at a position that the application has chosen.
+struct ChoosesStart {
+    start: OffsetSpec,
+    leader_epoch: Option<i32>,
+    assignments: Mutex<u32>,
+}
+
+#[async_trait]
+impl RebalanceListener for ChoosesStart {
+    async fn on_assigned(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
+        *self.assignments.lock() += 1;
+        if *self.assignments.lock() == 1 {
+            return;
+        }
+        if let OffsetSpec::Offset(offset) = self.start {
+            let start =
+                OffsetAndMetadata { leader_epoch: self.leader_epoch, ..OffsetAndMetadata::new(offset) };
+            consumer.seek_to(&partitions[0], &start).unwrap();
+        } else {
+            consumer.seek(&partitions[0], self.start).unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_may_start_after_the_records_of_cancelled_workers() {
+    for (start, leader_epoch, first) in [
+        (OffsetSpec::Offset(5), None, 5),
+        (OffsetSpec::Offset(8), Some(1), 8),
+        (OffsetSpec::Latest, None, 10),
+        (OffsetSpec::Earliest, None, 0),
+    ] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[10]);
+        let listener = ChoosesStart { start, leader_epoch, assignments: Mutex::new(0) };
+        let (mut consumer, _) =
+            with_workers(member(client).auto_commit(false).rebalance_listener(listener)).await;
+        consumer.subscribe(["t"]).unwrap();
+        assert_eq!(acknowledge_rest(&mut consumer).await, Vec::from_iter(first..10));
+        consumer.commit().await.unwrap();
+        assert_eq!(broker.committed("t", 0), Some(10), "{start:?}");
+        consumer.close().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_records_after_the_start_that_a_listener_chooses_stay_open() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[10]);
+    let stored = Arc::new(Mutex::new(None));
+    let builder = member(client).auto_commit(false).rebalance_listener(SeeksWhenAssigned(stored.clone()));
+    let (mut consumer, _open) = with_workers(builder).await;
+    *stored.lock() = Some(4);
+    consumer.subscribe(["t"]).unwrap();
+    let again = consumer.poll(1, PATIENCE).await.unwrap();
+    consumer.acknowledge(&again[0]);
+    consumer.seek(&tp("t", 0), OffsetSpec::Offset(8)).unwrap();
+    assert_eq!(acknowledge_rest(&mut consumer).await, [8, 9]);
+    consumer.commit().await.unwrap();
+    assert_eq!(broker.committed("t", 0), Some(6));
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@
 //! whichever delivery it belongs to. Otherwise a record leaves only once no commit of this consumer can lose it:
 //!
 //! - The partition returns, and the group has committed past the record in the meantime.
+//! - The partition returns, and the listener chooses a start after the record, in place of the group's offset.
 //! - The log no longer has the record, because of retention, compaction, a truncation or the deletion of its topic.
 //!
 //! Without `acknowledge_records`, the next call for records acknowledges all earlier ones, so the two offsets of a
@@ -17,8 +18,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// Maximum number of unacknowledged records of one partition. Beyond it the stream reports an error, as the
 /// application seems to forget to acknowledge them.
@@ -92,8 +91,6 @@ impl RecordId {
 #[derive(Debug)]
 struct EarlierRecord {
     id: RecordId,
-    /// Time of the first move after it was handed out.
-    since: Instant,
     /// Whether the application has asked for it again, with a seek to its offset.
     is_given_back: bool,
 }
@@ -207,9 +204,8 @@ impl PartitionRecords {
     }
 
     fn age_recent(&mut self) {
-        let since = Instant::now();
         for id in std::mem::take(&mut self.recent) {
-            self.earlier.insert(id.offset, EarlierRecord { id, since, is_given_back: false });
+            self.earlier.insert(id.offset, EarlierRecord { id, is_given_back: false });
         }
     }
 
@@ -271,12 +267,10 @@ impl PartitionRecords {
         self.first_earlier_from(0).filter(|offset| *offset < position)
     }
 
-    /// Like [`left_behind`](Self::left_behind), for a record that was given back, or has waited longer than `patience`.
-    pub(super) fn abandoned(&self, position: i64, patience: Duration) -> Option<i64> {
-        let now = Instant::now();
-        let mut behind = self.earlier.range(..position).map(|(_, earlier)| earlier);
-        let found = behind.find(|earlier| earlier.is_given_back || now - earlier.since > patience)?;
-        Some(found.id.offset)
+    /// Like [`left_behind`](Self::left_behind), for a record that was given back.
+    pub(super) fn abandoned(&self, position: i64) -> Option<i64> {
+        let mut behind = self.earlier.range(..position);
+        behind.find(|(_, earlier)| earlier.is_given_back).map(|(offset, _)| *offset)
     }
 
     fn is_unused(&self) -> bool {

@@ -10,6 +10,7 @@ use crate::types::{OffsetAndMetadata, OffsetSpec};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use strandline_effort::quick_or_whole;
+use tokio::time::Instant;
 
 const END: i64 = 30;
 
@@ -51,7 +52,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let reset = if seed.is_multiple_of(2) { AutoOffsetReset::Earliest } else { AutoOffsetReset::Latest };
-        let mut positions = Positions::new(reset).acknowledged_singly(true, Duration::MAX);
+        let mut positions = Positions::new(reset).acknowledged_singly(true);
         positions.assign([tp()], true);
         World {
             rng: StdRng::seed_from_u64(seed),

@@ -67,7 +67,7 @@ impl Positions {
     /// Returns what the group would read again in each partition. A deleted topic has nothing to read.
     pub(crate) fn uncommitted_records(&self) -> impl Iterator<Item = (&TopicPartition, UncommittedRecords)> {
         let existing = self.slots.iter().filter(|(_, slot)| !matches!(slot.state, ReadState::TopicMissing));
-        existing.map(|(tp, slot)| (tp, slot.progress.uncommitted(self.patience)))
+        existing.map(|(tp, slot)| (tp, slot.progress.uncommitted()))
     }
 
     /// Returns an unacknowledged record that a seek has left behind.
@@ -75,7 +75,7 @@ impl Positions {
         self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.left_behind?)))
     }
 
-    /// Like [`left_behind`](Self::left_behind), for a record that was given back or has waited too long.
+    /// Like [`left_behind`](Self::left_behind), for a record that was given back.
     pub(crate) fn abandoned(&self) -> Option<(TopicPartition, i64)> {
         self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.abandoned?)))
     }

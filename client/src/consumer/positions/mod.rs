@@ -35,7 +35,6 @@ use crate::error::{Error, ErrorKind};
 use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -142,8 +141,6 @@ pub(crate) struct Positions {
     reset: AutoOffsetReset,
     /// Whether records count as processed when they are acknowledged one by one.
     acknowledged_singly: bool,
-    /// Time after which an unacknowledged record behind a seek counts as abandoned.
-    patience: Duration,
     open: OpenRecords,
     slots: BTreeMap<TopicPartition, Slot>,
     /// Partitions with chunks and without a stream, in the order in which they are served.
@@ -166,7 +163,6 @@ impl Positions {
         Positions {
             reset,
             acknowledged_singly: false,
-            patience: Duration::MAX,
             open: OpenRecords::default(),
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
@@ -180,9 +176,8 @@ impl Positions {
         }
     }
 
-    pub(crate) fn acknowledged_singly(mut self, singly: bool, patience: Duration) -> Self {
+    pub(crate) fn acknowledged_singly(mut self, singly: bool) -> Self {
         self.acknowledged_singly = singly;
-        self.patience = patience;
         self
     }
 
@@ -325,6 +320,17 @@ impl Positions {
         }
         self.seek_with_epoch(tp, OffsetSpec::Offset(offset), epoch);
         true
+    }
+
+    /// Closes the records of earlier assignments that are before the start of a new one. An application that stores its
+    /// own offsets has the same authority over them as the group's offset has.
+    pub(crate) fn note_chosen_start(&mut self, tp: &TopicPartition, start: OffsetSpec) {
+        let end = match start {
+            OffsetSpec::Earliest => 0,
+            OffsetSpec::Offset(offset) => offset,
+            _ => i64::MAX,
+        };
+        self.open.update(&tp.topic, tp.partition, |records| records.acknowledge_before(end));
     }
 
     fn seek_with_epoch(&mut self, tp: &TopicPartition, to: OffsetSpec, epoch: i32) {

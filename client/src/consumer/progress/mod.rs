@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
-use std::time::Duration;
 
 /// Start in a partition without a valid position, because no offset was committed or the offset is no longer
 /// in the log. [`take_lost_progress`](super::ConsumerHandle::take_lost_progress) returns the offsets that `Earliest` or
@@ -242,8 +241,7 @@ impl Progress {
         }
     }
 
-    /// `patience` is the time after which a record behind a seek counts as abandoned.
-    pub(super) fn uncommitted(&self, patience: Duration) -> UncommittedRecords {
+    pub(super) fn uncommitted(&self) -> UncommittedRecords {
         let processed = self.consumed().0;
         let records = self.records();
         let position = self.position();
@@ -253,7 +251,7 @@ impl Progress {
             processed,
             requested: records.requested.unwrap_or(-1),
             left_behind: records.left_behind(position),
-            abandoned: records.abandoned(position, patience),
+            abandoned: records.abandoned(position),
         }
     }
 
