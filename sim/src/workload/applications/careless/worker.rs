@@ -161,7 +161,8 @@ impl Member {
 
 #[async_trait]
 impl RebalanceListener for Member {
-    /// Sometimes seeks to a recent record of an earlier assignment, as a task does that fails at this moment.
+    /// Sometimes lets a task fail at this moment, and seek to a recent record of an earlier assignment. The listener's own
+    /// seek would choose a start, and so skip the records before it.
     async fn on_assigned(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
         for partition in partitions {
             self.note(format_args!("is assigned {partition}"));
@@ -171,7 +172,11 @@ impl RebalanceListener for Member {
                 newest_first.take(5).copied().choose(rng).filter(|_| rng.random_bool(0.5))
             };
             if let Some(offset) = recent {
-                self.seek(consumer, partition, offset);
+                let member = self.clone();
+                let consumer = consumer.clone();
+                let partition = partition.clone();
+                let task = tokio::spawn(async move { member.seek(&consumer, &partition, offset) });
+                task.await.expect("a seek does not panic");
             }
         }
     }
