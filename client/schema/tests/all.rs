@@ -4,5 +4,6 @@ mod avro;
 mod avro_reader;
 mod foundations;
 mod json_schema;
+mod matrix;
 mod protobuf;
 mod typed;

@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 use strandline_schema::{DataError, Schema, SchemaType, TypedOptions};
 use uuid::Uuid;
 
+use crate::matrix::types::Base64;
+
 /// Seconds from 1970 to the start of the year 1, and to the last day that `jiff` has in all zones.
 const SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_000_000;
 
@@ -581,4 +583,154 @@ fn a_mismatch_names_its_place_and_damaged_bytes_are_refused_as_for_json() {
         let raw = schema.decode_typed::<Box<RawValue>>(&body).map(|raw| raw.get().to_owned());
         prop_assert_eq!(raw.ok(), schema.decode(&body).ok().map(|decoded| decoded.json));
     });
+}
+
+#[test]
+fn an_optional_flattened_part_reads_a_timestamp_as_an_integer() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    struct Order {
+        id: i64,
+        #[serde(flatten)]
+        payment: Option<Payment>,
+    }
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    struct Payment {
+        cents: i64,
+        paid_at: i64,
+    }
+    let schema = avro_record(&json!([
+        {"name": "id", "type": "long"},
+        {"name": "cents", "type": ["null", "long"], "default": null},
+        {"name": "paid_at", "type": ["null", {"type": "long", "logicalType": "timestamp-millis"}], "default": null}]));
+    assert_round_trip(
+        &schema,
+        &Order { id: 7, payment: Some(Payment { cents: 1999, paid_at: 1_767_182_400_000 }) },
+    );
+    assert_round_trip(&schema, &Order { id: 7, payment: None });
+}
+
+#[test]
+fn a_flattened_option_fails_for_a_value_that_it_would_drop_but_an_untagged_enum_falls_back() {
+    let schema = Schema::parse(SchemaType::Json, "{}", &[]).unwrap();
+    let body = br#"{"amount": "five", "reason": "no"}"#;
+    let error = schema.decode_typed::<Flattened<Option<Paid>>>(body).unwrap_err();
+    assert!(error.to_string().contains("at $.amount: a flattened part cannot read"), "{error}");
+    let refused = Refused { reason: "no".into() };
+    assert_eq!(schema.decode_typed(body), Ok(Either::<Paid, _>::Second(refused.clone())));
+    assert_eq!(
+        schema.decode_typed(body),
+        Ok(Either::<Paid, Either<Paid, _>>::Second(Either::Second(refused)))
+    );
+}
+
+#[test]
+fn an_enum_with_a_tag_reads_a_number_of_json_schema_exactly() {
+    let schema = Schema::parse(SchemaType::Json, "{}", &[]).unwrap();
+    let read = schema.decode_typed(br#"{"kind": "Only", "value": 19.99}"#);
+    assert_eq!(read, Ok(Tagged::Only(One { value: "19.99".parse::<BigDecimal>().unwrap() })));
+}
+
+#[test]
+fn listed_variants_with_the_same_field_each_get_their_form() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    #[serde(tag = "kind")]
+    enum Line {
+        Rough { price: f64, at: i64 },
+        Exact { price: BigDecimal, at: DateTime<Utc> },
+    }
+    let schema = avro_of(&json!({"type": "array", "items": {"type": "record", "name": "Line", "fields": [
+        {"name": "kind", "type": "string"},
+        {"name": "price", "type": {"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2}},
+        {"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}]}}));
+    let rough = Line::Rough { price: 19.99, at: 5 };
+    let exact = Line::Exact { price: "19.99".parse().unwrap(), at: DateTime::UNIX_EPOCH };
+    assert_round_trip(&schema, &One { value: vec![exact.clone(), rough.clone(), exact, rough] });
+}
+
+#[test]
+fn optional_fields_beside_a_flattened_oneof_are_read_under_their_json_names() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    #[serde(rename_all = "camelCase")]
+    struct Order {
+        id: i64,
+        coupon_code: Option<String>,
+        #[serde(flatten)]
+        payment: Option<Payment>,
+    }
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    #[serde(rename_all = "camelCase")]
+    enum Payment {
+        CardNumber(String),
+        BankAccount(String),
+    }
+    let schema = protobuf_message(
+        "int64 id = 1; optional string coupon_code = 2; oneof payment { string card_number = 3; string bank_account = 4; }",
+    );
+    for coupon_code in [Some("TEA".to_owned()), None] {
+        for payment in [Some(Payment::BankAccount("DE02".into())), None] {
+            assert_round_trip(&schema, &Order { id: 7, coupon_code: coupon_code.clone(), payment });
+        }
+    }
+}
+
+#[test]
+fn long_lists_and_wide_maps_behind_the_buffer_are_read_whole() {
+    let schema =
+        avro_of(&json!({"type": "array", "items": {"type": "long", "logicalType": "timestamp-millis"}}));
+    assert_round_trip(&schema, &Flattened { inner: Some(One { value: vec![5_i64; 10_000] }) });
+    let schema = avro_of(&json!({"type": "array", "items": "bytes"}));
+    assert_round_trip(&schema, &Flattened { inner: One { value: vec![Uuid::from_u128(7); 3000] } });
+    let schema = Schema::parse(SchemaType::Json, "{}", &[]).unwrap();
+    let items = vec![Either::<String, _>::Second(Paid { amount: 5 }); 2000];
+    assert_round_trip(&schema, &One { value: items });
+    let inner: BTreeMap<String, f64> = (0..600).map(|key| (key.to_string(), 0.1)).collect();
+    assert_round_trip(&schema, &Flattened { inner });
+}
+
+#[test]
+fn an_untagged_enum_gets_bytes_in_its_variant_for_bytes() {
+    let schema = avro_of(&json!("bytes"));
+    assert_round_trip(&schema, &One { value: Either::<String, _>::Second(vec![0_u8, 1]) });
+    assert_round_trip(&schema, &One { value: Either::<_, String>::First(vec![0_u8, 1]) });
+    assert_round_trip(&schema, &One { value: Either::<_, Value>::First("AAE=".to_owned()) });
+    assert_round_trip(&schema, &One { value: Either::<bool, _>::Second(Uuid::from_u128(7)) });
+}
+
+#[test]
+fn structs_behind_the_buffer_may_mix_names_and_deny_unknown_fields() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    #[serde(deny_unknown_fields)]
+    struct Order {
+        kind: Option<String>,
+        #[serde(rename = "giftNote")]
+        gift_note: Option<String>,
+        order_id: i64,
+    }
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    struct Outer {
+        #[serde(rename = "shopId")]
+        shop_id: i64,
+        last_order: Order,
+    }
+    let schema = protobuf_message(
+        "message Order { optional string kind = 1; optional string gift_note = 2; int64 order_id = 3; }
+        string kind = 1; int64 shop_id = 2; Order last_order = 3;",
+    );
+    let last_order = Order { kind: None, gift_note: Some("enjoy".into()), order_id: 7 };
+    assert_round_trip(&schema, &Tagged::Only(Outer { shop_id: 1, last_order }));
+}
+
+#[test]
+fn types_that_accept_the_json_form_get_it_behind_the_buffer() {
+    #[derive(Deserialize, PartialEq, Debug)]
+    struct Signed {
+        signature: Base64,
+    }
+    let schema = avro_record(&json!([
+        {"name": "kind", "type": "string"},
+        {"name": "signature", "type": "bytes"},
+        {"name": "value", "type": {"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2}}]));
+    let body = write(&schema, &json!({"kind": "Only", "signature": "aGk=", "value": 19.99})).unwrap();
+    assert_eq!(schema.decode_typed(&body), Ok(Tagged::Only(Signed { signature: Base64("aGk=".into()) })));
+    assert_eq!(schema.decode_typed(&body), Ok(One { value: Either::<String, f64>::Second(19.99) }));
 }

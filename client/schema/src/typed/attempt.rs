@@ -1,287 +1,624 @@
-//! Finds the forms of values for types that do not ask for one.
+//! Finds the forms and names for a type that does not ask for them.
 //!
-//! The first attempt offers each value in its JSON form. If the type rejects one, the error identifies that value and
-//! says what was expected, and the next attempt offers that at the same place of the schema. An untagged enum hides
-//! such errors; the last attempts therefore change the forms of all values at once ([`Style`]).
+//! The first read offers the record's JSON form. Its result stands if the type has raised no error and has left no
+//! choice open, as a struct without serde's buffer does. Otherwise four steps follow:
 //!
-//! Decimal types accept an `f64` and byte buffers accept base64, each without an error and with a wrong result. So the
-//! first attempt offers a *probe* for decimals and bytes in serde's buffer: a value that such types reject. The
-//! rejection of a probe is noted when its error is created, so that an untagged enum cannot hide it.
+//! 1. A value that the type rejects is offered in its other forms, even if serde has discarded the error.
+//! 2. A Protobuf field gets its other name if the type knows only that.
+//! 3. If a rejected value has been dropped together with a flattened `Option`, the read fails.
+//! 4. Decimal types accept an `f64`, and byte buffers accept base64, each with a wrong result. They get the exact form.
+//!
+//! The steps rely on which errors occur, and never on what their messages say.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde::de::{self, DeserializeOwned, Expected, Unexpected};
+use serde::de::DeserializeOwned;
 
-use super::reader::Reader;
-use super::{Bytes, Value};
+use super::error::{Error, Rejection, logged};
+use super::forms::Form;
+use super::observer::{BLANK, Observer, Outcome};
+use super::plan::{Address, Blank, Open, Plan, Question};
+use super::reader::{Reader, survives_as_number};
+use super::{NumberKind, Value};
 use crate::DataError;
 
-/// Most attempts that each learn the form of one place.
-const LESSONS_MAX: usize = 256;
+/// Most fields of listed records that step 4 checks singly, because the records may be different variants.
+const SINGLE_CHECKS_MAX: usize = 16;
+/// Most errors of an untagged enum's variants that a message explains.
+const EXPLANATIONS_MAX: usize = 8;
 
-thread_local! {
-    /// The first probe that the running attempt has seen rejected, and the form that was wanted. serde
-    /// creates errors without access to the deserializer.
-    static REJECTED_PROBE: Cell<Option<(Token, Form)>> = const { Cell::new(None) };
-}
-
-/// Notes a rejected probe. Several variants of an enum may reject it, and the most exact of their forms counts.
-fn note_rejected_probe(token: Token, form: Form) {
-    let (first, earlier) = REJECTED_PROBE.get().unwrap_or((token, form));
-    if first == token {
-        let mut preferred = [Form::Decimal, Form::Native, Form::Integer].into_iter();
-        let best = preferred.find(|preferred| [earlier, form].contains(preferred));
-        REJECTED_PROBE.set(Some((token, best.unwrap_or(earlier))));
-    }
-}
-
-/// A place in the schema, as a hash of the names of the fields that lead to it.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Site(u64);
-
-impl Site {
-    /// Returns the place of a field (FNV-1a).
-    pub(super) fn field(self, name: &str) -> Site {
-        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        Site(name.bytes().chain([b'.']).fold(self.0, step))
-    }
-}
-
-/// The form that a visitor wants, judged by its description of what it expects. serde has no other way to ask.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
-    /// serde's buffer, behind which any type may be.
-    Buffered,
-    Decimal,
-    Uuid,
-    Text,
-    Integer,
-    /// Anything but text: a floating-point number, bytes or a sequence, whichever the value has.
-    Native,
-    Unknown,
-}
-
-impl Form {
-    pub(super) fn of(visitor: &dyn Expected) -> Form {
-        let expected = visitor.to_string().to_ascii_lowercase();
-        let mentions = |words: &[&str]| words.iter().any(|word| expected.contains(word));
-        let width = expected.strip_prefix(['i', 'u']);
-        if expected == "any value" {
-            Form::Buffered
-        } else if mentions(&["decimal"]) {
-            Form::Decimal
-        } else if mentions(&["uuid"]) {
-            Form::Uuid
-        } else if matches!(width, Some("8" | "16" | "32" | "64" | "128" | "size"))
-            || mentions(&["integer", "unix"])
-        {
-            Form::Integer
-        } else if mentions(&["f32", "f64", "byte", "sequence", "array", "tuple", "struct"]) {
-            Form::Native
-        } else if mentions(&["string"]) {
-            Form::Text
-        } else {
-            Form::Unknown
+pub(crate) fn deserialize<T: DeserializeOwned>(value: &Value) -> Result<T, DataError> {
+    let plan = Plan::default();
+    let (result, rejections) = logged(|| T::deserialize(Reader::new(value, &plan)));
+    let open = plan.open.take();
+    let (first, error) = match result {
+        Ok(read) if rejections.is_empty() && open.is_empty() => return Ok(read),
+        Ok(read) => (Some(read), None),
+        Err(error) => (None, Some(error)),
+    };
+    let mismatch =
+        |cause| DataError::Invalid(format!("the value does not fit {}: {cause}", std::any::type_name::<T>()));
+    let mut search = Search::new(Observer::new(value, |reader| T::deserialize(reader).map(drop)));
+    search.run(Outcome { error, rejections, open }).map_err(mismatch)?;
+    let plan = &search.observer.plan;
+    match first {
+        Some(read) if plan.is_json_form() => Ok(read),
+        _ => {
+            let (result, _) = logged(|| T::deserialize(Reader::new(value, plan)));
+            result.map_err(|error| mismatch(error.to_string()))
         }
     }
 }
 
-/// A set of changes to the forms of all values whose form was not asked for.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Style(u8);
-
-impl Style {
-    /// Times are integers, bytes are sequences, and so on.
-    pub(super) const NATIVE: Style = Style(1);
-    /// No union names its branch.
-    pub(super) const BARE: Style = Style(2);
-    /// Each union with several types names its branch.
-    pub(super) const TAGGED: Style = Style(4);
-    /// Protobuf's fields have their names in JSON.
-    pub(super) const JSON_NAMES: Style = Style(8);
-    /// Avro's decimals are numbers, and Protobuf's numbers are strings.
-    pub(super) const OTHER_NUMBERS: Style = Style(16);
-    /// Errors that an untagged enum has hidden are ignored. They may stem from a variant that does not fit anyway.
-    const VISIBLE_ERRORS: Style = Style(32);
-    /// Floating-point numbers without a fraction are integers.
-    pub(super) const INTEGERS: Style = Style(64);
+/// How a value is offered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Offer {
+    form: Form,
+    is_retagged: bool,
 }
 
-/// Identifies an offered value in an error: the address of a text, or the bits of a number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Token(pub u64);
+impl Offer {
+    const JSON: Offer = Offer::of(Form::Json);
 
-impl Token {
-    /// The probes for bytes are numbers from this one on, which records hardly ever have.
-    const BYTES_PROBE_MIN: u64 = 0xff << 56;
-
-    pub(super) fn of_bytes_probe(bytes: &Bytes) -> Token {
-        Token(Token::BYTES_PROBE_MIN | std::ptr::from_ref(bytes).addr() as u64)
-    }
-
-    pub(super) fn of_text(text: &[u8]) -> Token {
-        Token(text.as_ptr().addr() as u64)
+    const fn of(form: Form) -> Offer {
+        Offer { form, is_retagged: false }
     }
 }
 
-/// The settings of one attempt, and what it has met.
-#[derive(Default)]
-pub(super) struct Attempt {
-    forms: BTreeMap<Site, Form>,
-    style: Style,
-    is_probing: bool,
-    offered: RefCell<Vec<(Token, Site)>>,
-    has_probed: Cell<bool>,
-    /// The changes of style that would have made a difference.
-    met: Cell<u8>,
+/// Which variants of an untagged enum must reject a value before it gets another form.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    All,
+    /// The last resort: a variant that accepts the value may fail for another reason.
+    Any,
 }
 
-impl Attempt {
-    /// Returns the form that an earlier attempt has found for a place.
-    pub(super) fn learned(&self, site: Site) -> Option<Form> {
-        self.forms.get(&site).copied()
+/// The result of step 1 for one value.
+enum Verdict {
+    /// The type does not get as far as the value.
+    Unread,
+    /// A variant of an untagged enum accepts the value as it is.
+    Accepted,
+    Repaired(Outcome),
+    Rejected,
+}
+
+/// The part of a type that takes a field under its present name, from the weakest claim to the strongest. A flattened
+/// map takes a field under any name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Taker {
+    Nobody,
+    /// It accepts any value, as a map of `serde_json::Value` does.
+    Untyped,
+    /// It accepts only some values.
+    Typed,
+    /// A struct that has a field of this name, and accepts the value.
+    Struct,
+}
+
+struct Search<'a> {
+    observer: Observer<'a>,
+    /// The offers of the nodes that step 1 has changed.
+    offers: BTreeMap<usize, Offer>,
+    /// The nodes that the type has rejected in each form.
+    rejected: BTreeSet<usize>,
+}
+
+impl<'a> Search<'a> {
+    fn new(observer: Observer<'a>) -> Self {
+        Search { observer, offers: BTreeMap::new(), rejected: BTreeSet::new() }
     }
 
-    /// Returns whether this attempt makes the change, and notes that it matters.
-    pub(super) fn has(&self, change: Style) -> bool {
-        self.met.set(self.met.get() | change.0);
-        self.style.0 & change.0 != 0
+    /// Leaves a plan with which the type reads the record, or returns why there is none.
+    fn run(&mut self, first: Outcome) -> Result<(), String> {
+        let mut outcome = self.settle(first, Quorum::All);
+        if outcome.has_failed() && outcome.rejections.len() > 1 {
+            outcome = self.settle(outcome, Quorum::Any);
+        }
+        if let Some(error) = &outcome.error {
+            return Err(self.explain(error, &outcome));
+        }
+        if let Some(node) = self.dropped_value(&outcome) {
+            let path = self.observer.outline.path(node);
+            return Err(format!(
+                "at {path}: a flattened part cannot read this value, and would be dropped; change the field's type, or \
+                 read the part without #[serde(flatten)]"
+            ));
+        }
+        self.make_exact(&outcome);
+        Ok(())
     }
 
-    pub(super) fn offer(&self, token: Token, site: Site) {
-        self.offered.borrow_mut().push((token, site));
+    /// Alternates steps 1 and 2, because each can lead the type to further values.
+    fn settle(&mut self, mut outcome: Outcome, quorum: Quorum) -> Outcome {
+        let mut examined = BTreeSet::new();
+        while self.observer.may_improve(&outcome) {
+            if let Some(repaired) = self.repair(&outcome, quorum, &mut examined) {
+                outcome = repaired;
+            } else if self.rename(&outcome) {
+                examined.clear();
+                outcome = self.observer.read();
+            } else {
+                break;
+            }
+        }
+        outcome
     }
 
-    /// Returns whether to offer a probe, after which the result of this attempt is void.
-    pub(super) fn probes(&self) -> bool {
-        self.has_probed.set(self.is_probing);
-        self.is_probing
+    /// Step 1: changes the form of one rejected value, and returns the new outcome.
+    fn repair(
+        &mut self,
+        outcome: &Outcome,
+        quorum: Quorum,
+        examined: &mut BTreeSet<(usize, usize)>,
+    ) -> Option<Outcome> {
+        let mut settled = BTreeSet::new();
+        for (index, rejection) in outcome.rejections.iter().enumerate() {
+            if *rejection == Rejection::Null
+                || settled.contains(rejection)
+                || !self.observer.may_improve(outcome)
+            {
+                continue;
+            }
+            let variant = if quorum == Quorum::Any { index } else { 0 };
+            let mut suspects = self.observer.suspects(outcome, index);
+            suspects.retain(|node| !examined.contains(&(*node, variant)));
+            if suspects.is_empty() && quorum == Quorum::All {
+                settled.insert(*rejection);
+            }
+            let Some(node) = self.observer.culprit(&suspects, index) else { continue };
+            let verdict = self.examine(node, outcome, index, quorum);
+            if !matches!(verdict, Verdict::Unread) {
+                examined.insert((node, variant));
+            }
+            match verdict {
+                Verdict::Unread => {}
+                Verdict::Repaired(repaired) => return Some(repaired),
+                Verdict::Rejected => {
+                    self.rejected.insert(node);
+                }
+                // The items of a list of untagged enums would each take a read.
+                Verdict::Accepted if rejection.is_of_value() => {
+                    examined.extend(self.observer.outline.peers(node).iter().map(|peer| (*peer, variant)));
+                }
+                Verdict::Accepted => {}
+            }
+        }
+        None
     }
 
-    fn run<T: DeserializeOwned>(&mut self, value: &Value) -> Result<T, Error> {
-        self.offered.get_mut().clear();
-        self.has_probed.set(false);
-        REJECTED_PROBE.set(None);
-        T::deserialize(Reader::new(value, self))
+    fn examine(&mut self, node: usize, outcome: &Outcome, index: usize, quorum: Quorum) -> Verdict {
+        // A read in which all variants reject the value takes the same course as a read with a blank.
+        let blank = if quorum == Quorum::All { Some(self.observer.without_value(node)) } else { None };
+        if let Some(blank) = &blank {
+            if blank.blanks() == 0 {
+                return Verdict::Unread;
+            }
+            if !self.is_rejected_like(node, outcome, blank) {
+                return Verdict::Accepted;
+            }
+        }
+        let current = self.offers.get(&node).copied().unwrap_or(Offer::JSON);
+        for offer in self.offers_of(node) {
+            if offer == current {
+                continue;
+            }
+            self.offer(node, offer);
+            let next = self.observer.read();
+            let is_rejected = match &blank {
+                Some(blank) => self.is_rejected_like(node, &next, blank),
+                None => self.has_caused(node, &next, index),
+            };
+            if !is_rejected {
+                return Verdict::Repaired(self.adopt(node, offer).unwrap_or(next));
+            }
+        }
+        self.offer(node, current);
+        Verdict::Rejected
     }
 
-    /// Takes the form of a place from a rejection. Returns whether that is news.
-    fn learn(&mut self, rejected: Option<(Token, Form)>) -> bool {
-        let Some((token, form)) = rejected.filter(|_| self.forms.len() < LESSONS_MAX) else {
+    fn offers_of(&self, node: usize) -> Vec<Offer> {
+        let node = self.observer.outline.nodes[node];
+        let forms =
+            Form::OFFERS.into_iter().filter(|form| *form == Form::Json || form.of(node.content()).is_some());
+        let mut offers: Vec<Offer> = forms.clone().map(Offer::of).collect();
+        if matches!(node.value, Value::Branch(branch) if branch.is_tagged || branch.other.is_some()) {
+            let first = offers.len();
+            offers.extend(forms.map(|form| Offer { form, is_retagged: true }));
+            // Without the tag, a variant for the union's string would take the base64.
+            if matches!(node.content(), Value::Bytes(_)) {
+                offers.swap(first, first + 1);
+            }
+        }
+        offers
+    }
+
+    fn offer(&mut self, node: usize, offer: Offer) {
+        self.set_form(&[node], offer.form);
+        let address = self.observer.outline.nodes[node].address();
+        let retagged = &mut self.observer.edit().retagged;
+        if offer.is_retagged {
+            retagged.insert(address);
+        } else {
+            retagged.remove(&address);
+        }
+    }
+
+    fn set_form(&mut self, nodes: &[usize], form: Form) {
+        for node in nodes {
+            let content = self.observer.outline.nodes[*node].content();
+            let forms = &mut self.observer.edit().forms;
+            match form.of(content) {
+                Some(value) => forms.insert(Address::of(content), value),
+                None => forms.remove(&Address::of(content)),
+            };
+        }
+    }
+
+    /// Keeps an offer. The first one for a place also applies to the later items of a list, so that they need no read
+    /// each; the outcome of that is returned.
+    fn adopt(&mut self, node: usize, offer: Offer) -> Option<Outcome> {
+        let peers = self.observer.outline.peers(node).to_vec();
+        let is_first = peers.iter().all(|peer| !self.offers.contains_key(peer));
+        self.offers.insert(node, offer);
+        if !is_first || peers.last() == Some(&node) {
+            return None;
+        }
+        for peer in peers.into_iter().filter(|peer| *peer > node) {
+            self.offer(peer, offer);
+            self.offers.insert(peer, offer);
+        }
+        Some(self.observer.read())
+    }
+
+    /// Whether each type that has rejected a blank in the place of a node has rejected the node's value too.
+    fn is_rejected_like(&mut self, node: usize, outcome: &Outcome, blank: &Outcome) -> bool {
+        outcome.resembles(blank)
+            && blank.rejections.iter().enumerate().all(|(index, rejection)| {
+                if *rejection == BLANK {
+                    self.has_caused(node, outcome, index)
+                } else {
+                    *rejection == outcome.rejections[index]
+                }
+            })
+    }
+
+    fn has_caused(&mut self, node: usize, outcome: &Outcome, index: usize) -> bool {
+        let Some(rejection) = outcome.rejections.get(index) else { return false };
+        let mut suspects = self.observer.suspects(outcome, index);
+        if suspects.is_empty() {
+            // Only the parts of another form, such as octets, are no nodes.
+            return rejection.is_of_value();
+        }
+        if !suspects.contains(&node) {
             return false;
+        }
+        // If the type gets past this node, it fails at the next suspect or at a later one in the same list.
+        let nodes = &self.observer.outline.nodes;
+        let mut places = BTreeSet::new();
+        suspects
+            .retain(|suspect| *suspect == node || *suspect > node && places.insert(nodes[*suspect].place));
+        self.observer.culprit(&suspects, index) == Some(node)
+    }
+
+    /// Step 2: gives Protobuf's fields the names that the type knows. Returns whether a name has changed.
+    fn rename(&mut self, outcome: &Outcome) -> bool {
+        let outline = &self.observer.outline;
+        let mut fields = BTreeMap::new();
+        for open in &outcome.open {
+            if let Open::Name(address) = open
+                && let Some(node) = outline.find(*address)
+            {
+                fields.entry(outline.nodes[node].place).or_insert(node);
+            }
+        }
+        if fields.is_empty() {
+            return false;
+        }
+        let json_names =
+            fields.values().filter_map(|node| outline.nodes[*node].field()?.json_name.as_deref());
+        let json_names: BTreeSet<&str> = json_names.collect();
+        let misses_json_name = outcome
+            .rejections
+            .iter()
+            .any(|rejection| matches!(rejection, Rejection::MissingField(name) if json_names.contains(name)));
+        if outcome.has_failed() && misses_json_name && !self.observer.plan.has_json_names {
+            let plan = self.observer.edit();
+            plan.has_json_names = true;
+            plan.renamed.clear();
+            return true;
+        }
+        if !outcome.has_failed() && self.observer.ask(Question::OtherNames).rejections == outcome.rejections {
+            return false;
+        }
+        let mut has_changed = false;
+        for node in fields.into_values() {
+            if self.observer.may_improve(outcome) {
+                has_changed |= self.choose_name(node, outcome.has_failed() && !has_changed);
+            }
+        }
+        has_changed
+    }
+
+    /// Gives a field its other name if that is the better one, and returns whether it is.
+    fn choose_name(&mut self, node: usize, is_failing: bool) -> bool {
+        let current = self.taker(node);
+        if current == Taker::Struct {
+            return false;
+        }
+        self.swap_names(node);
+        let other = self.taker(node);
+        let is_better = if other == current && is_failing && !self.rejected.contains(&node) {
+            other != Taker::Nobody && !self.observer.read().has_failed()
+        } else {
+            other > current
         };
-        let mut offered = self.offered.get_mut().iter();
-        let found = offered.find(|(offered, site)| *offered == token && !self.forms.contains_key(site));
-        let Some(&(_, site)) = found else { return false };
-        self.forms.insert(site, form);
+        if !is_better {
+            self.swap_names(node);
+        }
+        is_better
+    }
+
+    fn taker(&mut self, node: usize) -> Taker {
+        let blank = self.observer.without_value(node);
+        if blank.blanks() == 0 {
+            let is_met = blank.has_met_field(&self.observer.without_fields(&[node]));
+            return if is_met { Taker::Typed } else { Taker::Nobody };
+        }
+        let address = self.observer.outline.nodes[node].address();
+        let repeated = self.observer.ask(Question::Repeated(address));
+        if repeated.rejections.iter().any(|rejection| matches!(rejection, Rejection::DuplicateField(_))) {
+            return Taker::Struct;
+        }
+        let option = self.observer.ask(Question::Blanks(vec![(address, Blank::Option)]));
+        if option.rejections.contains(&Rejection::Blank(Blank::Option)) {
+            Taker::Typed
+        } else {
+            Taker::Untyped
+        }
+    }
+
+    fn swap_names(&mut self, node: usize) {
+        for peer in self.observer.outline.peers(node).to_vec() {
+            let address = self.observer.outline.nodes[peer].address();
+            let renamed = &mut self.observer.edit().renamed;
+            if !renamed.remove(&address) {
+                renamed.insert(address);
+            }
+        }
+    }
+
+    /// Step 3: returns a value that a successful read has lost because of a discarded error.
+    fn dropped_value(&mut self, outcome: &Outcome) -> Option<usize> {
+        let mut has_checked = BTreeSet::new();
+        for (index, rejection) in outcome.rejections.iter().enumerate() {
+            if !has_checked.insert(*rejection) || !self.observer.may_improve(outcome) {
+                continue;
+            }
+            let dropped = match rejection {
+                Rejection::Null => self.value_behind_null(outcome, index),
+                Rejection::Unspecified(_) => self.observer.unsupported_field(outcome, index),
+                _ if rejection.is_of_value() => self.rejected_value(outcome, index),
+                _ => None,
+            };
+            if let Some(node) = dropped
+                && !self.has_fallback(node, outcome)
+            {
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    fn rejected_value(&mut self, outcome: &Outcome, index: usize) -> Option<usize> {
+        let mut suspects = self.observer.suspects(outcome, index);
+        // The fields of an absent part have their defaults, which the part need not accept.
+        suspects.retain(|node| {
+            self.rejected.contains(node) && !is_default(self.observer.outline.nodes[*node].value)
+        });
+        suspects.into_iter().find(|node| {
+            let blank = self.observer.without_value(*node);
+            blank.blanks() > 0 && self.is_rejected_like(*node, outcome, &blank)
+        })
+    }
+
+    /// Returns a value that the type would read if the nulls beside it were absent. A flattened enum takes the first
+    /// field that has the name of a variant, even if it is null.
+    fn value_behind_null(&mut self, outcome: &Outcome, index: usize) -> Option<usize> {
+        let nulls = self.observer.suspects(outcome, index);
+        let without_nulls = self.observer.without_fields(&nulls);
+        let outline = &self.observer.outline;
+        // A struct misses the field that was null, so the whole part is absent.
+        if let Some(Rejection::MissingField(name)) = without_nulls.rejections.get(index)
+            && nulls.iter().any(|null| outline.nodes[*null].field().is_some_and(|field| field.name == *name))
+        {
+            return None;
+        }
+        let parents: BTreeSet<usize> = nulls.iter().filter_map(|null| outline.nodes[*null].parent).collect();
+        let mut values: Vec<usize> =
+            parents.into_iter().flat_map(|parent| outline.children(parent)).collect();
+        values
+            .retain(|node| outline.nodes[*node].field().is_some() && !is_default(outline.nodes[*node].value));
+        let mut places = BTreeSet::new();
+        values.retain(|node| places.insert(outline.nodes[*node].place));
+        values.into_iter().find(|node| {
+            if !self.observer.may_improve(outcome) || self.observer.is_read(*node) {
+                return false;
+            }
+            let blank = self.observer.outline.nodes[*node].address();
+            let blank = self.observer.ask(Question::BlankWithoutNulls(blank));
+            blank.has_met_field(&self.observer.without_fields(&[&nulls[..], &[*node]].concat()))
+        })
+    }
+
+    /// Whether an untagged enum around a node may have gone on to a variant that has no use for the node.
+    fn has_fallback(&mut self, node: usize, outcome: &Outcome) -> bool {
+        let mut ancestor = self.observer.outline.nodes[node].parent;
+        while let Some(parent) = ancestor {
+            // Each skipped variant costs an error, and one variant has succeeded. So with as many errors as variants,
+            // that variant has discarded an error itself.
+            let variants = self.observer.without_value(parent).blanks();
+            if variants > 1 && outcome.rejections.len() != variants {
+                return true;
+            }
+            ancestor = self.observer.outline.nodes[parent].parent;
+        }
+        false
+    }
+
+    /// Step 4: gives the exact form to types that accept two forms of a value.
+    fn make_exact(&mut self, outcome: &Outcome) {
+        let outline = &self.observer.outline;
+        let mut places: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for open in &outcome.open {
+            if let Open::Form(address) = open
+                && let Some(node) = outline.find(*address)
+            {
+                places.entry(outline.nodes[node].place).or_default().push(node);
+            }
+        }
+        let mut singles = Vec::new();
+        for mut nodes in places.into_values() {
+            nodes.dedup();
+            let has_changed = self.try_exact(&nodes, outcome);
+            if !has_changed && nodes.len() > 1 && self.observer.outline.nodes[nodes[0]].field().is_some() {
+                singles.extend(nodes);
+            }
+        }
+        for node in singles.into_iter().take(SINGLE_CHECKS_MAX) {
+            self.try_exact(&[node], outcome);
+        }
+    }
+
+    /// Gives nodes of one place their exact form if the type needs it, and returns whether it does.
+    fn try_exact(&mut self, nodes: &[usize], outcome: &Outcome) -> bool {
+        if !self.observer.may_improve(outcome) {
+            return false;
+        }
+        let outline = &self.observer.outline;
+        let is_long = |node: &usize| match outline.nodes[*node].content() {
+            Value::Number(text, _) | Value::Coarse(text, _) => !survives_as_number(text),
+            _ => false,
+        };
+        let long: Vec<usize> = nodes.iter().copied().filter(is_long).collect();
+        let content = outline.nodes[nodes[0]].content();
+        let is_decimal = matches!(content, Value::Number(_, NumberKind::Decimal));
+        let test = match content {
+            Value::Record(_) | Value::Map(_) => return self.try_without_tag(nodes),
+            Value::Bytes(_) => return self.try_octets(nodes, outcome),
+            _ if is_decimal || !long.is_empty() => Form::Digits,
+            // The digits survive in an `f64`, so only a type that expands its binary value needs them.
+            _ => Form::ExactNumber,
+        };
+        if !self.read_as(nodes, test).resembles(outcome) {
+            return false;
+        }
+        if self.read_as(nodes, Form::Listed).resembles(outcome) {
+            // A type that accepts anything gets the JSON form, unless that would lose the digits of a decimal.
+            if is_decimal {
+                self.set_form(&long, Form::Text);
+            }
+        } else if test == Form::Digits || self.read_as(nodes, Form::Digits).resembles(outcome) {
+            self.set_form(nodes, Form::Digits);
+        }
         true
     }
 
-    /// Reads the value in one style, for as long as errors show better forms.
-    fn settle<T: DeserializeOwned>(&mut self, value: &Value, style: Style) -> Result<T, Error> {
-        self.style = style;
-        self.is_probing = true;
-        self.forms.clear();
-        loop {
-            let result = self.run(value);
-            if result.as_ref().is_err_and(|error| self.learn(error.0.rejected)) {
-                continue;
-            }
-            let hidden = REJECTED_PROBE.take().filter(|_| !self.has(Style::VISIBLE_ERRORS));
-            if self.learn(hidden) {
-                continue;
-            }
-            if !self.has_probed.get() {
-                return result;
-            }
-            self.is_probing = false;
+    /// Gives bytes as octets to a type that accepts them, which may be a later variant of an untagged enum.
+    fn try_octets(&mut self, nodes: &[usize], outcome: &Outcome) -> bool {
+        let octets = self.read_as(nodes, Form::Native);
+        if octets.has_failed() {
+            return false;
         }
-    }
-}
-
-pub(crate) fn deserialize<T: DeserializeOwned>(value: &Value) -> Result<T, DataError> {
-    let mut attempt = Attempt::default();
-    let error = match attempt.settle(value, Style::default()) {
-        Ok(read) => return Ok(read),
-        Err(error) => error,
-    };
-    for style in 1..2 * Style::INTEGERS.0 {
-        if style & !attempt.met.get() == 0
-            && let Ok(read) = attempt.settle(value, Style(style))
-        {
-            return Ok(read);
+        // A list of strings is rejected, unless a type accepts anything or the bytes are dropped.
+        let listed = self.read_as(nodes, Form::Listed);
+        if listed.resembles(&octets) {
+            return octets.resembles(outcome);
         }
-    }
-    Err(DataError::Invalid(format!("the value does not fit {}: {error}", std::any::type_name::<T>())))
-}
-
-/// Why a value does not fit a type.
-#[derive(Debug)]
-pub(super) struct Error(Box<Mismatch>);
-
-struct Mismatch {
-    /// Steps such as `.name` and `[3]`, innermost first.
-    path: Vec<String>,
-    cause: String,
-    /// The value that the type has rejected, and the form that it wants.
-    rejected: Option<(Token, Form)>,
-}
-
-impl fmt::Debug for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.cause)
-    }
-}
-
-impl Error {
-    pub(super) fn within(mut self, step: fmt::Arguments<'_>) -> Error {
-        self.0.path.push(step.to_string());
-        self
+        self.set_form(nodes, Form::Native);
+        true
     }
 
-    fn rejection(what: &str, found: Unexpected<'_>, expected: &dyn Expected) -> Error {
-        let form = Form::of(expected);
-        match found {
-            Unexpected::Bytes(probe) => note_rejected_probe(Token::of_text(probe), form),
-            Unexpected::Unsigned(probe @ Token::BYTES_PROBE_MIN..) => note_rejected_probe(Token(probe), form),
-            _ => {}
+    /// Reads the record once with another form for some nodes.
+    fn read_as(&mut self, nodes: &[usize], form: Form) -> Outcome {
+        self.set_form(nodes, form);
+        let outcome = self.observer.read();
+        self.set_form(nodes, Form::Json);
+        outcome
+    }
+
+    /// Removes the tag of a union's record if a struct without required fields ignores the tag, and all behind it.
+    fn try_without_tag(&mut self, nodes: &[usize]) -> bool {
+        let fields = self.observer.outline.children(nodes[0]);
+        if fields.iter().any(|field| self.observer.is_read(*field)) {
+            return false;
         }
-        let rejected = match found {
-            Unexpected::Str(text) if form == Form::Integer => Some((Token::of_text(text.as_bytes()), form)),
-            Unexpected::Str(text) => Some((Token::of_text(text.as_bytes()), Form::Native)),
-            Unexpected::Bytes(bytes) => Some((Token::of_text(bytes), form)),
-            Unexpected::Unsigned(number) => Some((Token(number), form)),
-            Unexpected::Signed(number) => Some((Token(number.cast_unsigned()), form)),
-            Unexpected::Float(number) => Some((Token(number.to_bits()), form)),
+        for node in nodes {
+            self.offer(*node, Offer { form: Form::Json, is_retagged: true });
+        }
+        if fields.iter().any(|field| self.observer.is_read(*field)) {
+            return true;
+        }
+        for node in nodes {
+            self.offer(*node, Offer::JSON);
+        }
+        false
+    }
+
+    /// Returns the message for a failed read. The path of an error ends where serde's buffer begins, so this adds the
+    /// fields behind it.
+    fn explain(&mut self, error: &Error, outcome: &Outcome) -> String {
+        let Some(last) = outcome.rejections.len().checked_sub(1) else { return error.to_string() };
+        if self.observer.scope(outcome, last).len() == 1 || !self.observer.may_improve(outcome) {
+            return error.to_string();
+        }
+        if let Some(node) = self.locate(outcome, last) {
+            return format!("at {}: {}", self.observer.outline.path(node), error.cause());
+        }
+        let mut details = Vec::new();
+        for index in last.saturating_sub(EXPLANATIONS_MAX)..=last {
+            let rejection = outcome.rejections[index];
+            if index < last {
+                if let Rejection::MissingField(name) = rejection {
+                    details.push(format!("a variant misses `{name}`"));
+                } else if let Some(node) = self.locate(outcome, index) {
+                    details.push(format!("a variant rejects {}", self.observer.outline.path(node)));
+                    continue;
+                }
+            }
+            if let Rejection::Unspecified(_) = rejection {
+                let nodes: Vec<usize> = self.observer.scope(outcome, index).skip(1).collect();
+                if let Some(node) = self.observer.last_read(&nodes, index) {
+                    details.push(format!("an error follows {}", self.observer.outline.path(node)));
+                }
+            }
+        }
+        details.dedup();
+        if details.is_empty() { error.to_string() } else { format!("{error} ({})", details.join("; ")) }
+    }
+
+    /// Returns the node that has certainly caused an error.
+    fn locate(&mut self, outcome: &Outcome, index: usize) -> Option<usize> {
+        match outcome.rejections[index] {
+            Rejection::Unspecified(_) => self.observer.unsupported_field(outcome, index),
+            rejection if rejection.is_of_value() => {
+                let suspects = self.observer.suspects(outcome, index);
+                self.observer.culprit(&suspects, index)
+            }
             _ => None,
-        };
-        let cause = format!("invalid {what}: {:.200}, expected {expected}", found.to_string());
-        Error(Box::new(Mismatch { path: Vec::new(), cause, rejected }))
+        }
     }
 }
 
-impl de::Error for Error {
-    fn custom<T: fmt::Display>(cause: T) -> Error {
-        Error(Box::new(Mismatch { path: Vec::new(), cause: cause.to_string(), rejected: None }))
-    }
-
-    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Error {
-        Error::rejection("type", found, expected)
-    }
-
-    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Error {
-        Error::rejection("value", found, expected)
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("at $")?;
-        self.0.path.iter().rev().try_for_each(|step| f.write_str(step))?;
-        write!(f, ": {}", self.0.cause)
+/// Whether a value is the usual default of its type. That of a union is null.
+fn is_default(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) | Value::Named { number: 0, .. } => true,
+        Value::Number(text, _) => text.parse() == Ok(0.0),
+        Value::Text(text) => text.is_empty(),
+        Value::Bytes(bytes) => bytes.bytes.is_empty(),
+        Value::List(items) => items.is_empty(),
+        Value::Map(members) => members.is_empty(),
+        _ => false,
     }
 }
-
-impl std::error::Error for Error {}

@@ -4,7 +4,7 @@ use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::attempt::Error;
+use super::error::Error;
 
 pub(super) struct Key<'de>(pub &'de str);
 

@@ -8,7 +8,12 @@
 //! into a buffer. [`attempt`] finds their forms by reading the record more than once.
 
 mod attempt;
+mod error;
+mod forms;
 mod key;
+mod observer;
+mod outline;
+mod plan;
 mod reader;
 
 use std::borrow::Cow;
@@ -132,6 +137,11 @@ pub(crate) enum Value<'a> {
     Record(Vec<Member<'a>>),
     /// The value of an Avro union, unless it is null.
     Branch(Box<Branch<'a>>),
+    /// Bytes as a list of numbers. Like the following variants, it comes from [`attempt`], and not from a decoder.
+    Octets(&'a [u8]),
+    /// NaN or an infinity as a number.
+    Float(f64),
+    Blank(plan::Blank),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

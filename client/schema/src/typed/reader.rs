@@ -1,43 +1,74 @@
 //! A serde `Deserializer` over a [`Value`]. A type that reads the record's JSON with `serde_json` gets the same result
 //! here, unless that result is wrong.
 
+use std::any::type_name;
 use std::slice;
 use std::sync::LazyLock;
 
 use serde::de::value::{BorrowedStrDeserializer, SeqDeserializer};
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, Expected, IntoDeserializer,
-    MapAccess, SeqAccess, VariantAccess, Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, MapAccess,
+    SeqAccess, VariantAccess, Visitor,
 };
 use serde::forward_to_deserialize_any;
 use uuid::Uuid;
 
-use super::attempt::{Attempt, Error, Form, Site, Style, Token};
+use super::error::Error;
 use super::key::Key;
-use super::{Branch, Bytes, Member, NumberKind, Value, is_same_number, names_branch};
+use super::plan::{Address, Blank, Open, Plan, Question};
+use super::{Branch, Member, NumberKind, Value, is_same_number, names_branch};
 use crate::avro::scaled_integer;
 
 /// The name under which `serde_json::value::RawValue` asks for the text of a value.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 /// Most digits of an integer of 128 bits.
-const INTEGER_DIGITS_MAX: usize = 39;
+pub(super) const INTEGER_DIGITS_MAX: usize = 39;
+/// Integers with fewer digits fit into 64 bits.
+const SHORT_INTEGER_DIGITS: usize = 19;
 /// Most digits that `rust_decimal` always holds.
 const SHORT_DECIMAL_DIGITS: usize = 28;
+
+/// The types that ask for any value, and whose needs are known. Recognizing them saves further reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// `serde_json::Value`.
+    Json,
+    /// A type with `Decimal` in its name, as in the crates `rust_decimal` and `bigdecimal`.
+    Decimal,
+    Other,
+}
+
+impl Target {
+    /// `TypeId` would need a `'static` type, and a dependency on each crate.
+    fn of<T>() -> Target {
+        Target::named(type_name::<T>())
+    }
+
+    fn named(name: &str) -> Target {
+        if name == type_name::<serde_json::Value>() {
+            Target::Json
+        } else if name.rsplit(':').next().is_some_and(|name| name.contains("Decimal")) {
+            Target::Decimal
+        } else {
+            Target::Other
+        }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'de> {
     value: &'de Value<'de>,
-    site: Site,
-    attempt: &'de Attempt,
+    plan: &'de Plan<'de>,
 }
 
 impl<'de> Reader<'de> {
-    pub(super) fn new(value: &'de Value<'de>, attempt: &'de Attempt) -> Self {
-        Reader { value, site: Site::default(), attempt }
+    #[inline]
+    pub(super) fn new(value: &'de Value<'de>, plan: &'de Plan<'de>) -> Self {
+        Reader { value: plan.offered(value), plan }
     }
 
     fn field(self, member: &'de Member<'de>) -> Self {
-        Reader { value: &member.value, site: self.site.field(&member.name), ..self }
+        Reader::new(&member.value, self.plan)
     }
 
     /// Returns the reader for the value of a union, whichever branch it has.
@@ -48,104 +79,39 @@ impl<'de> Reader<'de> {
         }
     }
 
-    fn form(self, visitor: &dyn Expected) -> Form {
-        self.attempt.learned(self.site).unwrap_or_else(|| Form::of(visitor))
-    }
-
-    fn offer_text<V: Visitor<'de>>(self, text: &'de str, visitor: V) -> Result<V::Value, Error> {
-        self.attempt.offer(Token::of_text(text.as_bytes()), self.site);
-        visitor.visit_borrowed_str(text)
-    }
-
-    /// Whether a value that is text in JSON is wanted in its other form.
-    fn wants_native(self) -> bool {
-        match self.attempt.learned(self.site) {
-            Some(form) => matches!(form, Form::Integer | Form::Native),
-            None => self.attempt.has(Style::NATIVE),
+    /// Notes that the type has not asked for the form which it gets.
+    fn note_open_form(self, target: Target) {
+        if target != Target::Json {
+            self.plan.note(Open::Form(Address::of(self.value)));
         }
     }
 
-    /// Whether the value is spelled with a point, and stands for exactly one integer.
-    fn is_whole_float(self) -> bool {
-        let Value::Number(text, _) = self.value else { return false };
-        text.contains('.') && text.parse::<f64>().is_ok_and(|number| number.fract() == 0.0)
-    }
-
-    fn any_number<V: Visitor<'de>>(
-        self,
-        text: &'de str,
-        kind: NumberKind,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        if kind == NumberKind::Plain && !text.contains(['.', 'e', 'E']) {
-            return visit_number(text, visitor);
+    /// Returns the text of a number for a type that does not ask for a form, if the type is to get text.
+    fn number_as_text(self, text: &'de str, kind: NumberKind, target: fn() -> Target) -> Option<&'de str> {
+        let is_short_integer = text.len() < SHORT_INTEGER_DIGITS && !text.contains(['.', 'e', 'E']);
+        if is_short_integer && kind != NumberKind::Decimal {
+            return None;
         }
-        let is_learned = self.attempt.learned(self.site).is_some();
-        match (self.form(&visitor), kind) {
-            (Form::Decimal, _) => self.offer_text(without_excess_zeros(text), visitor),
-            (Form::Integer, _) if is_learned => visit_integer(text, visitor),
-            (Form::Native, _) => visit_number(text, visitor),
-            (Form::Text, NumberKind::Decimal | NumberKind::Quotable) if is_learned => {
-                visitor.visit_borrowed_str(text)
-            }
-            (Form::Buffered, NumberKind::Decimal) if self.attempt.probes() => {
-                self.attempt.offer(Token::of_text(text.as_bytes()), self.site);
-                visitor.visit_borrowed_bytes(text.as_bytes())
-            }
-            (Form::Buffered, NumberKind::Decimal) if !self.attempt.has(Style::OTHER_NUMBERS) => {
-                self.offer_text(text, visitor)
-            }
-            (Form::Buffered, NumberKind::Quotable) if self.attempt.has(Style::OTHER_NUMBERS) => {
-                self.offer_text(text, visitor)
-            }
-            (Form::Buffered, _) if self.is_whole_float() && self.attempt.has(Style::INTEGERS) => {
-                visit_integer(text, visitor)
-            }
-            (Form::Text | Form::Unknown, NumberKind::Decimal) if !survives_as_number(text) => {
-                self.offer_text(text, visitor)
-            }
-            _ => {
-                let integer = text.parse().ok().or_else(|| text.parse().ok().map(i64::cast_unsigned));
-                let token = integer.or_else(|| text.parse().ok().map(f64::to_bits));
-                self.attempt.offer(Token(token.unwrap_or_default()), self.site);
-                visit_number(text, visitor)
+        match target() {
+            Target::Decimal => Some(without_excess_zeros(text)),
+            Target::Json if kind == NumberKind::Decimal && !survives_as_number(text) => Some(text),
+            target => {
+                if text.parse::<i64>().is_err() && text.parse::<u64>().is_err() {
+                    self.note_open_form(target);
+                }
+                None
             }
         }
-    }
-
-    fn any_bytes<V: Visitor<'de>>(self, bytes: &'de Bytes<'de>, visitor: V) -> Result<V::Value, Error> {
-        let form = self.form(&visitor);
-        if form == Form::Buffered && self.attempt.probes() {
-            // Strings and byte buffers accept each other, and both reject a number.
-            let probe = Token::of_bytes_probe(bytes);
-            self.attempt.offer(probe, self.site);
-            return visitor.visit_u64(probe.0);
-        }
-        if self.wants_native() {
-            return visit_all(bytes.bytes.iter().copied(), visitor);
-        }
-        match Uuid::from_slice(&bytes.bytes) {
-            Ok(uuid) if form == Form::Uuid => visitor.visit_string(uuid.to_string()),
-            _ => self.offer_text(bytes.base64(), visitor),
-        }
-    }
-
-    /// Whether the value of a union is offered as an object whose only member has the name of the branch.
-    fn shows_tag(self, branch: &Branch) -> bool {
-        if branch.is_tagged {
-            return !self.attempt.has(Style::BARE);
-        }
-        branch.other.is_some() && self.attempt.has(Style::TAGGED)
     }
 
     /// Returns the name of a member: its name in JSON if the type knows only that, and otherwise the schema's.
     fn name_of(self, member: &'de Member<'de>, known: Option<&[&str]>) -> &'de str {
         let Some(json_name) = member.json_name.as_deref() else { return &member.name };
-        let uses_json_name = match known {
-            Some(known) => known.contains(&json_name) && !known.contains(&&*member.name),
-            None => self.attempt.has(Style::JSON_NAMES),
+        let Some(known) = known else {
+            self.plan.note(Open::Name(Address::of(&member.value)));
+            return self.plan.names(member).map_or(&member.name, |(name, _)| name);
         };
-        if uses_json_name { json_name } else { &member.name }
+        if known.contains(&json_name) && !known.contains(&&*member.name) { json_name } else { &member.name }
     }
 
     fn visit_members<V: Visitor<'de>>(
@@ -154,7 +120,8 @@ impl<'de> Reader<'de> {
         fields: Option<&'static [&'static str]>,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let mut access = Members { parent: self, rest: members.iter(), current: None, fields };
+        let mut access =
+            Members { parent: self, rest: members.iter(), current: None, has_preceded: false, fields };
         let read = visitor.visit_map(&mut access)?;
         if access.rest.len() > 0 {
             return Err(Error::invalid_length(members.len(), &"fewer members"));
@@ -262,12 +229,12 @@ fn visit_all<'de, T: IntoDeserializer<'de, Error>, V: Visitor<'de>>(
 }
 
 /// Whether a `serde_json::Number` holds this number exactly.
-fn survives_as_number(text: &str) -> bool {
+pub(super) fn survives_as_number(text: &str) -> bool {
     text.parse::<serde_json::Number>().is_ok_and(|number| is_same_number(text, &number.to_string()))
 }
 
 /// Removes the zeros with which a large scale pads a decimal beyond what a decimal type may hold.
-fn without_excess_zeros(text: &str) -> &str {
+pub(super) fn without_excess_zeros(text: &str) -> &str {
     if text.len() <= SHORT_DECIMAL_DIGITS || !text.contains('.') || text.contains(['e', 'E']) {
         return text;
     }
@@ -291,25 +258,34 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             Value::Null => visitor.visit_unit(),
             Value::Bool(value) => visitor.visit_bool(*value),
             Value::Text(text) => visitor.visit_borrowed_str(text),
-            Value::Coarse(..) if self.attempt.learned(self.site) == Some(Form::Integer) => {
-                self.integer(visitor)
+            Value::Number(text, kind) | Value::Coarse(text, kind) => {
+                match self.number_as_text(text, *kind, Target::of::<V::Value>) {
+                    Some(text) => visitor.visit_borrowed_str(text),
+                    None => visit_number(text, visitor),
+                }
             }
-            Value::Number(text, kind) | Value::Coarse(text, kind) => self.any_number(text, *kind, visitor),
-            Value::Bytes(bytes) => self.any_bytes(bytes, visitor),
-            Value::NonFinite(number) if self.wants_native() => visitor.visit_f64(*number),
-            Value::Named { number, .. } if self.wants_native() => visit_i64(*number, visitor),
-            Value::Duration { seconds, nanos, .. } if self.wants_native() => {
-                visit_all([*seconds, i64::from(*nanos)], visitor)
+            Value::Bytes(bytes) => {
+                self.note_open_form(Target::of::<V::Value>());
+                visitor.visit_borrowed_str(bytes.base64())
             }
             Value::NonFinite(_) | Value::Named { .. } | Value::Duration { .. } => {
-                self.offer_text(self.value.text().unwrap_or_default(), visitor)
+                visitor.visit_borrowed_str(self.value.text().unwrap_or_default())
             }
             Value::List(items) => self.visit_items(items, visitor),
-            Value::Map(members) | Value::Record(members) => self.visit_members(members, None, visitor),
-            Value::Branch(branch) if self.shows_tag(branch) => {
+            Value::Map(members) | Value::Record(members) => {
+                let is_json = type_name::<V::Value>() == type_name::<serde_json::Value>();
+                self.visit_members(members, if is_json { Some(&[]) } else { None }, visitor)
+            }
+            Value::Branch(branch) if self.plan.shows_tag(self.value, branch) => {
+                if matches!(branch.member.value, Value::Record(_)) && branch.is_tagged {
+                    self.note_open_form(Target::of::<V::Value>());
+                }
                 self.visit_members(slice::from_ref(&branch.member), None, visitor)
             }
             Value::Branch(_) => self.bare().deserialize_any(visitor),
+            Value::Octets(bytes) => visit_all(bytes.iter().copied(), visitor),
+            Value::Float(number) => visitor.visit_f64(*number),
+            Value::Blank(blank) => blank.visit(visitor),
         }
     }
 
@@ -346,6 +322,12 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         match self.bare().value {
             Value::Number(text, NumberKind::Decimal | NumberKind::Quotable)
             | Value::Coarse(text, NumberKind::Quotable) => visitor.visit_borrowed_str(text),
+            Value::Bytes(bytes) => match Uuid::from_slice(&bytes.bytes) {
+                Ok(uuid) if type_name::<V::Value>() == type_name::<Uuid>() => {
+                    visitor.visit_string(uuid.to_string())
+                }
+                _ => visitor.visit_borrowed_str(bytes.base64()),
+            },
             _ => self.bare().deserialize_any(visitor),
         }
     }
@@ -443,7 +425,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             Value::Branch(branch) => match self.variant_of(branch, variants) {
                 Some(variant) => visitor.visit_enum(Variant { name: variant, content: self.bare() }),
                 // The enum may have a variant for all other tags.
-                None if !self.bare().selects_variant(variants) && self.shows_tag(branch) => {
+                None if !self.bare().selects_variant(variants) && self.plan.shows_tag(self.value, branch) => {
                     visitor.visit_enum(Variant { name: &branch.member.name, content: self.bare() })
                 }
                 None => self.bare().deserialize_enum(name, variants, visitor),
@@ -459,22 +441,11 @@ impl<'de> Deserializer<'de> for Reader<'de> {
         }
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        // A struct with a flattened field would take the tag for an unknown member.
-        let is_struct = matches!(self.value, Value::Branch(branch) if branch.is_tagged)
-            && (&visitor as &dyn Expected).to_string().starts_with("struct ");
-        if is_struct && !self.attempt.has(Style::TAGGED) {
-            self.bare().deserialize_any(visitor)
-        } else {
-            self.deserialize_any(visitor)
-        }
-    }
-
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_unit()
     }
 
-    forward_to_deserialize_any!(unit unit_struct identifier);
+    forward_to_deserialize_any!(unit unit_struct map identifier);
 }
 
 struct Items<'de> {
@@ -490,8 +461,8 @@ impl<'de> SeqAccess<'de> for Items<'de> {
         let index = self.taken;
         let Some(value) = self.items.get(index) else { return Ok(None) };
         self.taken += 1;
-        let read = seed.deserialize(Reader { value, ..self.parent });
-        read.map(Some).map_err(|error| error.within(format_args!("[{index}]")))
+        let read = seed.deserialize(Reader::new(value, self.parent.plan));
+        read.map(Some).map_err(|error| error.within(value, format_args!("[{index}]")))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -502,28 +473,61 @@ impl<'de> SeqAccess<'de> for Items<'de> {
 struct Members<'de> {
     parent: Reader<'de>,
     rest: slice::Iter<'de, Member<'de>>,
-    current: Option<&'de Member<'de>>,
+    /// The member whose key was read last, and the value to offer for it.
+    current: Option<(&'de Member<'de>, &'de Value<'de>)>,
+    /// Whether a question's additional entry for the next member has been offered.
+    has_preceded: bool,
     /// The fields of the struct that is read, if it has named them.
     fields: Option<&'static [&'static str]>,
+}
+
+impl<'de> Members<'de> {
+    /// Moves to the next entry, and returns its key.
+    fn advance(&mut self) -> Option<&'de str> {
+        if let Some(question) = &self.parent.plan.question
+            && let Some(name) = self.advance_for(question)
+        {
+            return Some(name);
+        }
+        let member = self.rest.next()?;
+        self.current = Some((member, &member.value));
+        Some(self.parent.name_of(member, self.fields))
+    }
+
+    /// Skips the members that a question omits. If it adds an entry before the next one, this returns the entry's key.
+    fn advance_for(&mut self, question: &Question) -> Option<&'de str> {
+        while question.omits(self.rest.as_slice().first()?) {
+            self.rest.next();
+        }
+        if std::mem::take(&mut self.has_preceded) || self.fields.is_some() {
+            return None;
+        }
+        let member = self.rest.as_slice().first()?;
+        let (name, other_name) = self.parent.plan.names(member)?;
+        let (key, value) = match question {
+            Question::OtherNames => (other_name, Blank::Newtype.value()),
+            Question::Repeated(address) if *address == Address::of(&member.value) => (name, &member.value),
+            _ => return None,
+        };
+        self.has_preceded = true;
+        self.current = Some((member, value));
+        Some(key)
+    }
 }
 
 impl<'de> MapAccess<'de> for Members<'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        self.current = self.rest.next();
-        let Some(member) = self.current else { return Ok(None) };
-        seed.deserialize(Key(self.parent.name_of(member, self.fields))).map(Some)
+        let Some(name) = self.advance() else { return Ok(None) };
+        seed.deserialize(Key(name)).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        let member =
+        let (member, value) =
             self.current.take().ok_or_else(|| Error::custom("a value was asked for before its key"))?;
-        let reader = match self.parent.value {
-            Value::Map(_) => Reader { value: &member.value, ..self.parent },
-            _ => self.parent.field(member),
-        };
-        seed.deserialize(reader).map_err(|error| error.within(format_args!(".{:.60}", member.name)))
+        let read = seed.deserialize(Reader::new(value, self.parent.plan));
+        read.map_err(|error| error.within(value, format_args!(".{:.60}", member.name)))
     }
 
     fn size_hint(&self) -> Option<usize> {
