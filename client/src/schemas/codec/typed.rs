@@ -60,17 +60,26 @@ enum Source {
 /// | Protobuf `Duration` | `std::time::Duration`, `chrono::TimeDelta`, `jiff::SignedDuration`, `String` |
 /// | JSON Schema | the type's form in `serde_json`; decimal types also read a `number` exactly |
 ///
-/// A decimal with too many digits is refused. NaN and infinite numbers can be read, but not written. These values
-/// do not come back equal:
+/// This also holds with `#[serde(flatten)]` and in enums with `tag` or `untagged`, where a record may be read several
+/// times. A value that does not fit causes an error with the name of its field, even in a flattened `Option`. A decimal
+/// with too many digits is refused. NaN and infinite numbers can be read, but not written.
+///
+/// The schema cannot keep these values, so they do not come back equal:
 ///
 /// * A `float` rounds numbers to 24 bits, and a `double` to 53 bits; see `exact_numbers`.
 /// * A type with fewer digits than the stored number rounds it. `rust_decimal` holds 28 digits, and `BigDecimal`
 ///   all.
 /// * A `String` comes back in the schema's spelling: `19.9` in a decimal with the scale 2 becomes `19.90`.
 /// * A Protobuf field without presence cannot store `None`, and returns its default value.
-/// * With `#[serde(flatten)]` or in an enum with `tag` or `untagged`, a decimal type gets a Protobuf `double` as an
-///   `f64`. Use Protobuf's own field names there: if all fields with JSON names are optional, they are read as
-///   missing.
+/// * Two values that have the same record are read as one of them. Examples are two variants of an untagged enum that
+///   both accept the value, and `None` and `Some` of a flattened part whose fields are all optional.
+///
+/// serde hides these mismatches from the reader:
+///
+/// * A flattened `Option` is `None` if a parser refuses a text in it, such as a string that is no date, or if it
+///   rejects only a zero or an empty value. Within an untagged enum, it can be `None` for other mismatches too.
+/// * Behind these attributes, the reader checks a few hundred fields of a record. In a list whose variants have
+///   different types for one field, it checks 16 items. Further decimal types get an `f64`, and byte buffers base64.
 ///
 /// A `serde_json::Value` gets the same JSON as `Codec::decode` returns, except that a decimal which an `f64` would
 /// alter is a string.
