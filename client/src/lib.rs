@@ -51,7 +51,8 @@ mod watchdog;
 pub use admin::Admin;
 pub use admin::access::{
     AccessAnswer, AccessFilter, AccessQuestion, AccessRule, AclFilter, AclOperation, AclResource, AclRule,
-    CallerCheck, NameMatching, ResourceType, SubjectRule, SubjectRuleFilter, User, WhoAmI,
+    CallerCheck, HiddenKinds, NameMatching, Permission, ResourceType, SubjectRule, SubjectRuleFilter, User,
+    WhoAmI,
 };
 pub use admin::backlog::{Backlog, LogExtent};
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};

@@ -23,6 +23,7 @@ mod service;
 mod share;
 
 pub use access::public_authorities;
+pub use controller::settings::is_dynamic;
 pub use env::descriptors;
 pub use error::{RunError, ServeError};
 #[doc(hidden)]

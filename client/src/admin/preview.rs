@@ -20,6 +20,11 @@ pub struct TopicChange {
 }
 
 impl TopicChange {
+    /// Describes a change that the caller has worked out itself.
+    pub fn new(topic: &str, before: Vec<TopicConfig>, after: Vec<TopicConfig>) -> Self {
+        TopicChange { topic: topic.to_owned(), before, after }
+    }
+
     fn parse(wire: v1::TopicChange) -> Self {
         let parse = |all: Vec<v1::ConfigEntry>| all.into_iter().map(TopicConfig::parse).collect();
         TopicChange { topic: wire.name, before: parse(wire.before), after: parse(wire.after) }

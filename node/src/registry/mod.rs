@@ -32,6 +32,7 @@ pub use candidate::{Content, Reference};
 pub use contract::{stored_metadata, stored_rule_set};
 pub use error::{Code, RegistryError};
 pub use list::{DeletedFilter, ListRequest, Rows, Selection};
+pub use permissions::is_allowed_on_subject;
 pub use read::{Entry, ReadRequest, Selector};
 pub use register::Registration;
 pub use settings::key;

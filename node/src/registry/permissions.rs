@@ -2,7 +2,7 @@
 
 use super::Call;
 use super::error::RegistryError;
-use crate::access::{RequestDetails, Resource};
+use crate::access::{Access, Identity, RequestDetails, Resource};
 use crate::config::TopicRights;
 use crate::error::ServeError;
 use std::collections::BTreeSet;
@@ -12,20 +12,28 @@ use strandline_metadata::registry::{Registry, Subject};
 /// Most versions that are searched for one through which a referenced version may be read.
 const MAX_REFERRERS: usize = 10_000;
 
+/// Whether a client has a permission on a subject, by a rule for it or for its topic. Nothing is audited.
+pub fn is_allowed_on_subject(
+    access: &Access,
+    rights: TopicRights,
+    who: &Identity,
+    operation: AclOperation,
+    subject: &Subject,
+) -> bool {
+    let topic = ["-key", "-value"].into_iter().find_map(|suffix| subject.name.strip_suffix(suffix));
+    let operations = match topic.filter(|_| subject.in_default_context() && rights != TopicRights::None) {
+        Some(topic) => access.operations_on_subject(who, &subject.name, topic, rights == TopicRights::Write),
+        None => access.operations(who, Resource::Subject(&subject.to_string())),
+    };
+    operations.contains(operation)
+}
+
 impl Call<'_> {
-    /// Whether the caller has a permission on a subject, by a rule for it or for its topic. Nothing is audited.
+    /// Whether the caller has a permission on a subject. Nothing is audited.
     pub(super) fn sees(&self, operation: AclOperation, subject: &Subject) -> bool {
         let Some(who) = &self.identity else { return true };
-        let access = &self.registry.access;
         let rights = self.registry.config.registry_topic_rights;
-        let topic = ["-key", "-value"].into_iter().find_map(|suffix| subject.name.strip_suffix(suffix));
-        let operations = match topic.filter(|_| subject.in_default_context() && rights != TopicRights::None) {
-            Some(topic) => {
-                access.operations_on_subject(who, &subject.name, topic, rights == TopicRights::Write)
-            }
-            None => access.operations(who, Resource::Subject(&subject.to_string())),
-        };
-        operations.contains(operation)
+        is_allowed_on_subject(&self.registry.access, rights, who, operation, subject)
     }
 
     /// Whether the caller may read a version: that of a subject which it may describe, or one that such a version

@@ -37,6 +37,7 @@ pub mod cluster;
 mod groups;
 mod links;
 mod overdraft;
+mod own_permissions;
 mod preview;
 mod records;
 pub mod share_admin;

@@ -1,10 +1,12 @@
 //! Administration of users and access rules.
 
 mod callers;
+mod own;
 mod rules;
 mod subjects;
 
 pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
+pub use own::{HiddenKinds, Permission};
 pub use rules::{AccessFilter, AccessRule};
 pub use subjects::{SubjectRule, SubjectRuleFilter};
 
@@ -305,7 +307,7 @@ impl Admin {
     pub async fn who_am_i(&self) -> Result<WhoAmI> {
         let response = self
             .access("ask for the own identity".to_owned(), Effect::ReadOnly, |mut wire| {
-                wire.who_am_i(v1::WhoAmIRequest {})
+                wire.who_am_i(v1::WhoAmIRequest::default())
             })
             .await?;
         Ok(WhoAmI::parse(response))

@@ -2190,8 +2190,15 @@ pub struct ScramCredential {
     #[prost(bytes = "bytes", tag = "5")]
     pub server_key: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoAmIRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WhoAmIRequest {
+    /// permissions of this client: resource, name and operation count; at most 10 000
+    #[prost(message, repeated, tag = "1")]
+    pub questions: ::prost::alloc::vec::Vec<AclRule>,
+    /// asks for WhoAmIResponse.hidden
+    #[prost(bool, tag = "2")]
+    pub find_hidden: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoAmIResponse {
     #[prost(message, optional, tag = "1")]
@@ -2214,6 +2221,27 @@ pub struct WhoAmIResponse {
     /// rules apply here, and every node of the cluster knows GatewayCaller
     #[prost(bool, tag = "7")]
     pub decides_for_callers: bool,
+    /// one for each question; older nodes send none
+    #[prost(bool, repeated, tag = "8")]
+    pub allowed: ::prost::alloc::vec::Vec<bool>,
+    /// only for a client that may describe the cluster; older nodes send none
+    #[prost(message, optional, tag = "9")]
+    pub hidden: ::core::option::Option<HiddenKinds>,
+}
+/// The kinds of objects of which a list omits at least one, because the client lacks a permission.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HiddenKinds {
+    #[prost(bool, tag = "1")]
+    pub topics: bool,
+    #[prost(bool, tag = "2")]
+    pub group_settings: bool,
+    #[prost(bool, tag = "3")]
+    pub subjects: bool,
+    #[prost(bool, tag = "4")]
+    pub subject_settings: bool,
+    /// a topic of a share group whose settings the client may read
+    #[prost(bool, tag = "5")]
+    pub queue_topics: bool,
 }
 /// The user for whom a gateway makes a call, in the header `strandline-caller-bin`. The gateway needs `cluster-action`.
 /// The call may do only what both may do, so naming a caller never adds a permission. Older nodes ignore the header.

@@ -27,7 +27,7 @@ use strandline_wire::v1::count_traffic_request::Stage;
 use strandline_wire::v1::{self, *};
 use tonic::{Request, Response};
 
-/// Most questions in one [`CheckAccessRequest`].
+/// Most questions in one [`CheckAccessRequest`] or [`WhoAmIRequest`].
 const MAX_QUESTIONS: usize = 10_000;
 /// Most users in one [`ExportUsersResponse`].
 const EXPORTED_AT_ONCE: usize = 1000;
@@ -56,6 +56,48 @@ fn gateway_quota(traffic: Traffic, user: &str) -> Bottleneck {
 impl AccessFront {
     fn context(&self) -> &Context {
         self.service.context()
+    }
+
+    async fn describe_caller(
+        &self,
+        caller: &Caller,
+        request: WhoAmIRequest,
+    ) -> Result<WhoAmIResponse, ServeError> {
+        let context = self.context();
+        let identity = caller.identity();
+        let rules_apply = context.access.rules_apply();
+        let mut response = WhoAmIResponse {
+            principal: identity.principal.to_string(),
+            host: identity.host.to_string(),
+            expires_at_ms: identity.expires_at_ms.unwrap_or(0),
+            login_required: self.service.listener.login_required,
+            rules_apply,
+            decides_for_callers: rules_apply && context.image().metadata_version >= CALLER_PERMISSIONS_SINCE,
+            ..WhoAmIResponse::default()
+        };
+        if request.questions.is_empty() && !request.find_hidden {
+            return Ok(response);
+        }
+        if request.questions.len() > MAX_QUESTIONS {
+            return Err(ServeError::InvalidRequest(format!(
+                "a request has at most {MAX_QUESTIONS} questions"
+            )));
+        }
+        // An older image could lack a rule that was just added through another node.
+        let image = self.service.newest_image().await?;
+        for question in &request.questions {
+            let (Some(kind), Some(wanted)) = (resource(question.resource()), operation(question.operation()))
+            else {
+                return Err(ServeError::InvalidRequest(
+                    "a question needs a resource and an operation".to_owned(),
+                ));
+            };
+            response.allowed.push(caller.has_permission(wanted, kind, question.name()));
+        }
+        if request.find_hidden {
+            response.hidden = caller.hidden_kinds(&image);
+        }
+        Ok(response)
     }
 
     async fn set_credentials(&self, caller: &Caller, request: PutUserRequest) -> Result<(), ServeError> {
@@ -259,17 +301,8 @@ fn rejected(why: String) -> ServeError {
 impl Access for AccessFront {
     async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> RpcResult<WhoAmIResponse> {
         // A certificate names its user even while no permissions are checked.
-        let identity = Login::take(&mut request).caller.identity().clone();
-        Ok(Response::new(WhoAmIResponse {
-            error: None,
-            principal: identity.principal.to_string(),
-            host: identity.host.to_string(),
-            expires_at_ms: identity.expires_at_ms.unwrap_or(0),
-            login_required: self.service.listener.login_required,
-            rules_apply: self.context().access.rules_apply(),
-            decides_for_callers: self.context().access.rules_apply()
-                && self.context().image().metadata_version >= CALLER_PERMISSIONS_SINCE,
-        }))
+        let caller = Login::take(&mut request).caller;
+        self.respond(self.describe_caller(&caller, request.into_inner()).await)
     }
 
     async fn list_users(&self, _: Request<ListUsersRequest>) -> RpcResult<ListUsersResponse> {

@@ -99,7 +99,7 @@ impl CallerCheck<'_> {
                     let message = response.get_mut();
                     // A node of an older release decides in any case, and allows everything if it has no rules.
                     if (login || rules) && message.undecided.is_none() && message.error.is_none() {
-                        let node = wire.who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
+                        let node = wire.who_am_i(v1::WhoAmIRequest::default()).await?.into_inner();
                         if (login && !node.login_required) || (rules && !node.rules_apply) {
                             *message =
                                 v1::CheckAccessResponse { undecided: Some(true), ..Default::default() };
@@ -164,7 +164,7 @@ impl Admin {
     async fn who_am_i_at(&self, address: String) -> Result<WhoAmI> {
         let response = self.client.inner.call_connection(&address, METADATA_TIMEOUT, |connection| {
             let mut wire = AccessClient::new(connection.channel);
-            wire.who_am_i(v1::WhoAmIRequest {})
+            wire.who_am_i(v1::WhoAmIRequest::default())
         });
         response.await.map(WhoAmI::parse).map_err(Error::reject_unsupported)
     }
