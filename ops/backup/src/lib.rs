@@ -123,9 +123,14 @@ fn replicas(partition: &PartitionDescription) -> usize {
 /// release, or something in it is not valid here.
 fn is_refused(error: &Error) -> bool {
     use ErrorCode::{InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
-    matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
-        || error.is_access_denied()
+    is_user_refused(error)
+        || *error.kind() == ErrorKind::Protocol
         || matches!(error.code(), Some(Rejected | InvalidRequest | InvalidConfig | NodeNotFound))
+}
+
+/// Whether the cluster refuses this user: a permission is missing, or the login has failed.
+fn is_user_refused(error: &Error) -> bool {
+    error.is_access_denied() || *error.kind() == ErrorKind::Authentication
 }
 
 /// `1 topic`, `1 200 topics`.

@@ -2,12 +2,15 @@
 
 use super::format::Manifest;
 use super::schemas::CheckedSchemas;
-use super::{Options, Progress, Report, access, passwords, queues, restore, schemas, settings};
+use super::{
+    Options, Progress, Report, access, is_refused, is_user_refused, passwords, queues, restore, schemas,
+    settings,
+};
 use crate::directory::Directory;
 use crate::failure::Failure;
 use crate::ingest::IngestHold;
 use crate::plan::Plan;
-use strandline_client::{AccessRule, Client, Error, ErrorKind, StoredUser};
+use strandline_client::{AccessRule, Admin, Client, Error, ErrorKind, ResourceType, StoredUser};
 use strandline_metadata::inventory::StateKind;
 
 impl Report {
@@ -16,11 +19,23 @@ impl Report {
         Report { manifest, warnings, refused: 0, lacking: Default::default() }
     }
 
-    /// Notes that the cluster has refused to list `what`. Only a missing permission leaves the kind incomplete: an
-    /// older release that refuses has no such state.
+    /// Notes that the cluster has refused to list `what`. That leaves the kind incomplete, unless an older release
+    /// has refused, which has no such state.
     pub(crate) fn note_refusal(&mut self, kind: StateKind, what: &str, error: &Error) {
         self.warnings.push(format!("the backup has no {what}: {error}"));
-        self.lacking.extend(error.is_access_denied().then(|| kind.name()));
+        if is_user_refused(error) {
+            self.lacking.insert(kind.name());
+        }
+    }
+
+    /// Notes that a list has omitted the settings of some resources, unless their `kind` is known to be incomplete.
+    fn note_hidden_settings(&mut self, kind: StateKind, resource: ResourceType) {
+        if self.lacking.insert(kind.name()) {
+            self.warnings.push(format!(
+                "the backup lacks the settings of each {resource} on which this user lacks describe-configs; for all, \
+                 run `strandline acl add --user USER --{resource} '*' --allow describe-configs`"
+            ));
+        }
     }
 }
 
@@ -55,6 +70,27 @@ pub(crate) async fn save(
             StateKind::Users => access::save_users(admin, directory, options, report).await?,
             StateKind::AccessRules => access::save_rules(admin, report).await?,
         }
+    }
+    note_hidden(admin, report).await
+}
+
+/// Notes the settings that lists have omitted without an error, because the user may not read them.
+async fn note_hidden(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
+    let hidden = match admin.hidden_kinds().await {
+        Ok(hidden) => hidden.unwrap_or_default(),
+        Err(error) if is_user_refused(&error) => {
+            report.note_refusal(StateKind::GroupSettings, "proof that it has all settings of groups", &error);
+            return Ok(());
+        }
+        // Nodes of the first release have no permissions.
+        Err(error) if is_refused(&error) => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+    if hidden.group_settings {
+        report.note_hidden_settings(StateKind::GroupSettings, ResourceType::Group);
+    }
+    if hidden.subject_settings {
+        report.note_hidden_settings(StateKind::Schemas, ResourceType::Subject);
     }
     Ok(())
 }

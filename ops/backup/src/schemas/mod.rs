@@ -7,7 +7,7 @@ pub mod scopes;
 pub mod snapshot;
 
 use super::format::hex;
-use super::{Report, is_refused};
+use super::{Report, is_refused, is_user_refused};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use import::Importer;
@@ -32,7 +32,7 @@ pub(crate) async fn save(
 ) -> Result<Option<SchemasBackup>, Failure> {
     let snapshot = match cluster::read(schemas).await {
         Ok(snapshot) => snapshot,
-        Err(error) if error.is_access_denied() => {
+        Err(error) if is_user_refused(&error) => {
             report.note_refusal(StateKind::Schemas, "schemas", &error);
             return Ok(None);
         }
