@@ -188,11 +188,14 @@ async fn topic_warnings(admin: &Admin, queue: &NewQueue) -> Vec<String> {
     }
     let configs = admin.topic_configs(&queue.topic).await.unwrap_or_default();
     if configs.iter().any(|it| it.name == "cleanup.policy" && it.value.contains("compact")) {
-        warnings.push(format!(
-            "topic {name} is compacted: a job may be deleted before it runs if a later one has the same key"
-        ));
+        warnings.push(compaction_warning(name));
     }
     warnings
+}
+
+/// Returns the warning for a queue that reads a compacted topic.
+pub fn compaction_warning(topic: &str) -> String {
+    format!("topic {topic} is compacted: a job may be deleted before it runs if a later one has the same key")
 }
 
 /// Describes where the dead records of a group with this dead-letter topic go.

@@ -4,8 +4,8 @@ mod create;
 pub mod redrive;
 
 pub use create::{
-    DEAD_LETTERS_ENABLE, NewQueue, QueueCreation, check_takes_letters, create, default_settings,
-    describe_dead_letters, for_dead_letters, letter_bytes_max,
+    DEAD_LETTERS_ENABLE, NewQueue, QueueCreation, check_takes_letters, compaction_warning, create,
+    default_settings, describe_dead_letters, for_dead_letters, letter_bytes_max,
 };
 
 use crate::OperationCause::{Cluster, Unfinished};

@@ -57,3 +57,17 @@ pub fn sentences(preview: &Preview) -> impl Iterator<Item = String> {
     let notes = preview.notes.iter().map(|note| format!("note: {note}"));
     preview.losses.iter().chain(&preview.risks).cloned().chain(notes)
 }
+
+/// Returns the sentence on the risk of lowering the replicas of a partition to this number.
+pub fn fewer_replicas_risk(replicas: usize) -> String {
+    if replicas == 1 {
+        return "With one replica, a partition stops while its node is down, and a lost disk loses its records."
+            .to_owned();
+    }
+    format!("With only {replicas} replicas, a partition survives the loss of fewer nodes than before.")
+}
+
+/// Formats the numbers of replicas of a topic's partitions: `3`, or `1 to 3`.
+pub fn replica_range(lowest: usize, highest: usize) -> String {
+    if lowest == highest { lowest.to_string() } else { format!("{lowest} to {highest}") }
+}

@@ -6,11 +6,14 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use strandline_client::{ClientBuilder, Credentials, ErrorCode, ErrorKind, Record};
 
+mod backups;
 mod bottlenecks;
 mod decoding;
+mod exports;
 mod gateways;
 mod ingest_rules;
 mod link_tokens;
+mod plans;
 mod protocols;
 mod quotas;
 mod table;

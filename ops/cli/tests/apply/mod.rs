@@ -2,6 +2,8 @@
 
 use crate::common::{Cli, Dev, SingleNode, assert_says, run_with_input};
 
+mod plans;
+
 const EVERYTHING: &str = include_str!("everything.yaml");
 const VARIABLE: &str = "PASSWORD_SHOP_BILLING";
 const PASSWORD: &str = "first-secret";

@@ -376,11 +376,16 @@ async fn remark(admin: &Admin, who: &PrincipalArgs, out: Output) {
         && let Ok(users) = admin.list_users().await
         && !users.iter().any(|known| known.name == user)
     {
-        out.remark(&format!(
-            "note: no user {user} has a password; the ACL is for anyone who authenticates under this \
-             name with a certificate or token"
-        ));
+        out.remark(&unknown_user_note(user));
     }
+}
+
+/// Returns the note on an ACL whose user has no password, which may be a misspelled name.
+pub fn unknown_user_note(user: &str) -> String {
+    format!(
+        "note: no user {user} has a password; the ACL is for anyone who authenticates under this name with a \
+         certificate or token"
+    )
 }
 
 fn show(mut rules: Rules, out: Output) -> Result<(), Failure> {

@@ -5,11 +5,15 @@ use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
 use super::plan::{Action, Change, Comparison, Plan};
 use super::state::ClusterState;
+use super::usage::Usage;
+use crate::commands::acl::unknown_user_note;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use strandline_client::{AccessRule, AclOperation, Client, ResourceType};
 use strandline_metadata::access::{self, MAX_ACLS};
 
+/// The principal that stands for all.
+pub const EVERYBODY: &str = "User:*";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const KEYS: [&str; 11] = [
     "user",
@@ -101,15 +105,36 @@ fn read_resources(fields: &Fields) -> Result<Vec<AccessRule>, Failure> {
 }
 
 /// Plans the missing rules. Those that deny come first, so that an interrupted run allows no more than a whole one.
-pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
-    let &Comparison { file, cluster, .. } = comparison;
+pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, .. } = comparison;
     let mut missing = bundled(file.acls.keys().filter(|rule| !cluster.acls.contains(*rule)));
+    if missing.is_empty() {
+        return Ok(());
+    }
+    // Only a note depends on this.
+    let allows_everyone = allows_everyone(client).await.unwrap_or(false);
     missing.sort_by_key(|rules| rules[0].allow);
     for rules in missing {
-        let location = &file.acls[&rules[0]];
-        check_names(&rules[0]).map_err(|rejection| location.rejected(rejection))?;
+        let rule = &rules[0];
+        let location = &file.acls[rule];
+        check_names(rule).map_err(|rejection| location.rejected(rejection))?;
+        let mut details = Vec::new();
+        if allows_everyone && !cluster.acls.iter().any(|other| covers(other, rule)) {
+            details.push(format!(
+                "Closes {} {} to all users whom no ACL allows it; without ACLs, it is open ({ALLOW_EVERYONE}).",
+                rule.resource,
+                rule.pattern()
+            ));
+        }
+        if rule.principal != EVERYBODY
+            && !cluster.users.contains(user(rule))
+            && !file.users.contains_key(user(rule))
+        {
+            details.push(unknown_user_note(user(rule)));
+        }
         let name = describe(&rules);
-        plan.changes.push(Change::new(Action::Create, "acl", &name, Operation::AddAcls(rules)).at(location));
+        let change = Change::new(Action::Create, "acl", &name, Operation::AddAcls(rules));
+        plan.changes.push(change.at(location).with_details(details));
     }
     Ok(())
 }
@@ -131,8 +156,14 @@ fn check_names(rule: &AccessRule) -> Result<(), strandline_metadata::Rejection> 
 }
 
 /// Plans the removal of the rules that the file lacks. Those that deny go last.
-pub async fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) -> Result<(), Failure> {
-    let &Comparison { client, file, cluster, pruned } = comparison;
+pub async fn prune(
+    comparison: &Comparison<'_>,
+    usage: &Usage,
+    own_principal: &str,
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, options } = comparison;
+    let pruned = &options.pruned;
     let mut surplus =
         bundled(cluster.acls.iter().filter(|rule| is_within(rule, pruned) && !file.acls.contains_key(*rule)));
     if surplus.is_empty() {
@@ -151,6 +182,11 @@ pub async fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut 
                 "the ACL `{name}` is not pruned, because its resource would be open to everybody \
                  ({ALLOW_EVERYONE}); declare another ACL for it, or use `strandline acl remove`"
             ));
+        } else if let Some(group) = rules.iter().find_map(|rule| usage.dependent_of(rule)) {
+            plan.spare(
+                format_args!("the ACL `{name}`"),
+                format_args!("the members of group {group} may need it"),
+            );
         } else {
             plan.changes.push(Change::new(Action::Delete, "acl", &name, Operation::RemoveAcls(rules)));
         }
@@ -166,6 +202,13 @@ async fn allows_everyone(client: &Client) -> Result<bool, Failure> {
         .into_iter()
         .filter_map(|node| node.report)
         .any(|report| report.config.contains_key(ALLOW_EVERYONE)))
+}
+
+/// Whether a rule applies to the resource with this name.
+pub fn applies_to(rule: &AccessRule, resource: ResourceType, name: &str) -> bool {
+    let is_named =
+        if rule.prefixed { name.starts_with(&rule.name) } else { rule.name == "*" || rule.name == name };
+    rule.resource == resource && is_named
 }
 
 /// Whether `wide` protects all names that `narrow` protects.
@@ -205,6 +248,11 @@ fn permission(rule: &AccessRule) -> &'static str {
 /// Returns the user as a file writes it.
 fn user(rule: &AccessRule) -> &str {
     rule.principal.strip_prefix("User:").filter(|user| !user.starts_with("User:")).unwrap_or(&rule.principal)
+}
+
+/// Describes rules as the lines of a plan do.
+pub fn describe_all<'a>(rules: impl Iterator<Item = &'a AccessRule>) -> Vec<String> {
+    bundled(rules).iter().map(|bundle| describe(bundle)).collect()
 }
 
 fn describe(bundle: &[AccessRule]) -> String {

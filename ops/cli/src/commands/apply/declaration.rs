@@ -1,7 +1,7 @@
 //! The content of a file, after all checks that need no cluster.
 
 use super::document::{Fields, Format, Location, Node, Value};
-use super::{acls, groups, quotas, schemas, topics, users};
+use super::{acls, cluster_settings, groups, quotas, schemas, topics, users};
 use crate::commands::schema::file;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
@@ -11,7 +11,18 @@ use strandline_client::AccessRule;
 
 /// Largest file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-const SECTIONS: [&str; 8] = ["prefixes", "topics", "queues", "groups", "schemas", "users", "acls", "quotas"];
+const SECTIONS: [&str; 10] = [
+    "prefixes",
+    "exempt_prefixes",
+    "cluster_settings",
+    "topics",
+    "queues",
+    "groups",
+    "schemas",
+    "users",
+    "acls",
+    "quotas",
+];
 
 /// The objects that a file declares, by name.
 #[derive(Default)]
@@ -19,6 +30,7 @@ pub struct Declaration {
     /// The name of the file in messages.
     pub(super) name: String,
     pub(super) prefixes: Prefixes,
+    pub(super) cluster_settings: BTreeMap<String, cluster_settings::DeclaredSetting>,
     pub(super) topics: BTreeMap<String, topics::DeclaredTopic>,
     /// Queues, and other groups with settings.
     pub(super) groups: BTreeMap<String, groups::DeclaredGroup>,
@@ -58,10 +70,14 @@ impl Declaration {
 
     fn add(&mut self, sections: &Fields, directory: &Path) -> Result<(), Failure> {
         for prefix in sections.items("prefixes") {
-            self.prefixes.0.push(prefix.parse(parse_prefix)?);
+            self.prefixes.covered.push(prefix.parse(parse_prefix)?);
+        }
+        for prefix in sections.items("exempt_prefixes") {
+            self.prefixes.exempt.push(prefix.parse(parse_prefix)?);
         }
         let absent = Node::from(Value::Null);
         let section = |name: &str| sections.get(name).unwrap_or(&absent);
+        cluster_settings::read(section("cluster_settings"), &mut self.cluster_settings)?;
         topics::read(section("topics"), &mut self.topics)?;
         groups::read_queues(section("queues"), &mut self.groups)?;
         groups::read_groups(section("groups"), &mut self.groups)?;
@@ -94,20 +110,25 @@ pub fn read_named_file(node: &Node, directory: &Path) -> Result<String, Failure>
 
 /// Beginnings of names. The default covers no name, and the empty prefix covers all.
 #[derive(Clone, Debug, Default)]
-pub struct Prefixes(pub Vec<String>);
+pub struct Prefixes {
+    pub covered: Vec<String>,
+    /// Names that begin with one of these are not covered.
+    pub exempt: Vec<String>,
+}
 
 impl Prefixes {
     /// Whether no name is covered.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.covered.is_empty()
     }
 
-    /// Whether the name begins with one of the prefixes.
+    /// Whether the name begins with one of the prefixes, and is not exempt.
     pub fn cover(&self, name: &str) -> bool {
-        self.0.iter().any(|prefix| name.starts_with(prefix.as_str()))
+        let begins_name = |prefix: &String| name.starts_with(prefix.as_str());
+        self.covered.iter().any(begins_name) && !self.exempt.iter().any(begins_name)
     }
 
-    /// Whether all names are covered, and with them the objects that have none.
+    /// Whether all names that are not exempt are covered, and with them the objects that have none.
     pub fn cover_everything(&self) -> bool {
         self.cover("")
     }
@@ -162,6 +183,8 @@ mod tests {
             ("users:\n- name: a\n  password: b", 3, "password_file"),
             ("acls:\n- user: a\n  topic: t\n  allow: [reed]", 4, "`reed` is none of"),
             ("schemas:\n- subject: a\n  default_metadata: '{\"tags\":[]}'", 3, "metadata is not valid"),
+            ("cluster_settings:\n  node.id: 3", 2, "lists the keys of a cluster"),
+            ("topics:\n- name: a\n  inherited:\n    cleanup.policy: compact", 4, "belongs under `config`"),
             ("prefixes:\n- ''", 2, "not a prefix"),
             ("[[topics]]\nname = 'a'\n[[topics]]\npartitions = 1", 3, "needs `name`"),
             ("[[topics]]\nname = 'a'\npartitions = 1.5", 3, "not a whole number"),

@@ -1,9 +1,10 @@
 //! Makes the changes of a plan. No other module of `apply` changes the cluster.
 
 use super::REQUESTS_AT_ONCE;
-use super::plan::Change;
+use super::declaration::Declaration;
+use super::plan::{Change, Options, Plan};
 use super::schemas::ScopeConfig;
-use super::settings::SettingsChange;
+use super::settings::{Settings, SettingsChange};
 use crate::exit::{Exit, Failure};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ const REMAINING_BATCHES_MIN: usize = 8;
 
 /// The calls for one change. [`Change::name`] names the object.
 pub enum Operation {
+    SetClusterSettings(Settings),
     CreateTopic(NewTopic),
     /// Creates a topic that can take the largest records of `sources`.
     CreateDeadLetterTopic {
@@ -91,31 +93,77 @@ fn batches<T>(mut rest: &[T]) -> Vec<&[T]> {
     batches
 }
 
-/// The connection and the options of one run.
+/// The outcome of a change that was tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Made,
+    /// A change of several calls may be made in part.
+    Failed,
+    /// It may or may not have taken effect.
+    Unknown,
+}
+
+impl Status {
+    /// Returns the word in the output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Made => "made",
+            Status::Failed => "failed",
+            Status::Unknown => "unknown",
+        }
+    }
+
+    fn of(result: &Result<(), Failure>) -> Status {
+        match result {
+            Ok(()) => Status::Made,
+            Err(failure) if failure.exit == Exit::OutcomeUnknown => Status::Unknown,
+            Err(_) => Status::Failed,
+        }
+    }
+}
+
+/// The connection, the file and the options of one run.
 pub struct Executor<'a> {
     pub client: &'a Client,
-    pub may_lose_records: bool,
+    pub file: &'a Declaration,
+    pub options: &'a Options,
     pub timeout: Duration,
 }
 
 impl Executor<'_> {
-    /// Makes the changes, and stops at the first failure.
-    pub async fn run(&self, changes: &[Change]) -> Result<(), Failure> {
-        let mut done = 0;
+    /// Makes the changes, and stops at the first failure. Adds the status of each change that it tries.
+    pub async fn run(&self, changes: &[Change], statuses: &mut Vec<Status>) -> Result<(), Failure> {
         for batch in changes.chunk_by(are_independent).flat_map(batches) {
-            let results = join_all(batch.iter().map(|change| self.make(change))).await;
-            done += results.iter().filter(|result| result.is_ok()).count();
+            let mut results = join_all(batch.iter().map(|change| self.make(change))).await;
+            self.accept_work_of_others(batch, &mut results).await;
+            statuses.extend(results.iter().map(Status::of));
             for (change, result) in batch.iter().zip(results) {
-                result.map_err(|failure| stopped(failure, change, done, changes.len()))?;
+                result.map_err(|failure| stopped(failure, change, statuses, changes.len()))?;
             }
         }
         Ok(())
+    }
+
+    /// Counts a refused change as made if a new plan does not have it: another run was faster.
+    async fn accept_work_of_others(&self, batch: &[Change], results: &mut [Result<(), Failure>]) {
+        if !results.iter().any(is_refusal) {
+            return;
+        }
+        let Ok(rest) = Plan::compare(self.client, self.file, self.options).await else { return };
+        for (change, result) in batch.iter().zip(results) {
+            if is_refusal(result) && !rest.changes.iter().any(|other| is_same_step(change, other)) {
+                *result = Ok(());
+            }
+        }
     }
 
     async fn make(&self, change: &Change) -> Result<(), Failure> {
         let admin = &self.client.admin();
         let name = change.name.as_str();
         match &change.operation {
+            Operation::SetClusterSettings(settings) => {
+                admin.alter_node_settings(None, settings.clone(), []).await?
+            }
             Operation::CreateTopic(topic) => create_topic(admin, topic.clone()).await?,
             Operation::CreateDeadLetterTopic { topic, sources } => {
                 create_dead_letter_topic(admin, topic.clone(), sources).await?
@@ -169,7 +217,7 @@ impl Executor<'_> {
 
     async fn delete_topic(&self, name: &str) -> Result<(), Failure> {
         let admin = self.client.admin();
-        if !self.may_lose_records
+        if !self.options.is_confirmed
             && preview::delete_topic(&admin, CallerChecks::OWN_USER, name).await?.records != Some(0)
         {
             return Err(Failure::new(
@@ -204,6 +252,15 @@ impl Executor<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a node has responded with an error.
+fn is_refusal(result: &Result<(), Failure>) -> bool {
+    result.as_ref().is_err_and(|failure| !matches!(failure.exit, Exit::Unreachable | Exit::OutcomeUnknown))
+}
+
+fn is_same_step(first: &Change, second: &Change) -> bool {
+    first.name == second.name && discriminant(&first.operation) == discriminant(&second.operation)
 }
 
 async fn create_topic(admin: &Admin, topic: NewTopic) -> Result<(), Failure> {
@@ -248,7 +305,8 @@ async fn alter_topic(admin: &Admin, name: &str, alteration: &TopicAlteration) ->
 }
 
 /// Describes a failure in the middle of a run. Most exit codes would promise that nothing was done.
-fn stopped(mut failure: Failure, change: &Change, done: usize, total: usize) -> Failure {
+fn stopped(mut failure: Failure, change: &Change, statuses: &[Status], total: usize) -> Failure {
+    let done = statuses.iter().filter(|status| **status == Status::Made).count();
     if let Some(location) = &change.location {
         failure = failure.context(location);
     }

@@ -2,22 +2,29 @@
 
 use super::declaration::{Prefixes, parse_prefix};
 use super::document::{Format, TableBuilder};
-use super::state::{ClusterState, Section};
-use super::{acls, groups, quotas, schemas, topics, users};
+use super::settings::Settings;
+use super::state::{ClusterState, Section, TopicDetail};
+use super::{acls, groups, hidden, quotas, schemas, topics, users};
 use crate::cli::Global;
 use crate::commands::connect;
+use crate::commands::preview::replica_range;
+use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use strandline_backup::is_ingest_topic;
-use strandline_metadata::share::DEAD_LETTER_PREFIX;
+use strandline_client::{AclOperation, Admin, HiddenKinds, Permission, ResourceType};
+use strandline_metadata::share::{DEAD_LETTER_PREFIX, DEAD_LETTER_TOPIC};
 
 const HEADING: &str = "# `strandline apply` makes a cluster match this file.\n";
+/// Most objects that one line of a message names.
+const NAMED_MAX: usize = 20;
 
-/// Write the cluster's topics, queues, schemas, users, ACLs and quotas as a file for `strandline apply`
+/// Write the cluster's settings, topics, queues, schemas, users, ACLs and quotas as a file for `strandline apply`
 ///
 /// The file has the objects that you may describe. It has no records, offsets, passwords or ids of schemas;
 /// `strandline cluster backup` saves those. For each user, it names a variable for the password.
@@ -27,7 +34,10 @@ Examples:
     strandline export > cluster.yaml
     strandline export shop.toml --prefix shop.
 
-Exits with 8 if it has left out a kind of object that you may not list.")]
+A topic has the defaults under `inherited` that it would not get by itself in a new cluster. With --prefix, \
+these include the cluster's settings, which the file then lacks.
+
+Exits with 8, and names what is missing, if you may not read something or the file cannot express it.")]
 pub struct ExportArgs {
     /// A new file to write [default: standard output]
     file: Option<PathBuf>,
@@ -52,15 +62,30 @@ pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), F
         "prefixes",
         args.prefixes.iter().map(|prefix| if prefix.is_empty() { "*" } else { prefix.as_str() }),
     );
-    let selected = &Prefixes(if args.prefixes.is_empty() { vec![String::new()] } else { args.prefixes });
+    let covered = if args.prefixes.is_empty() { vec![String::new()] } else { args.prefixes };
+    let selected = &Prefixes { covered, exempt: Vec::new() };
     let is_selected = |topic: &str| is_exported(topic, selected);
+    let detail = |topic: &str| if is_selected(topic) { TopicDetail::Inherited } else { TopicDetail::Listed };
 
     let client = connect(global).await?;
-    let cluster = &ClusterState::read(&client, &Section::ALL, &is_selected).await?;
-    sections.list("topics", topics::export(cluster, &is_selected));
+    let admin = &client.admin();
+    let mut cluster = ClusterState::read(&client, &Section::ALL, &detail).await?;
+    let hidden = hidden::kinds(admin).await?;
+    cluster.find_hidden_groups(admin, groups::selected_queues(&cluster, selected)).await?;
+    if hidden.subject_settings || is_denied(&cluster, Section::Acls) {
+        let subjects = cluster.registry.subjects().filter(|name| selected.cover(name)).cloned().collect();
+        cluster.find_hidden_scopes(admin, subjects).await?;
+    }
+    let cluster = &cluster;
+    let omissions = omissions(admin, cluster, hidden, selected).await?;
+
+    // The file of one team must not set the defaults of all others.
+    let settings = if selected.cover_everything() { cluster.settings.clone() } else { Settings::new() };
+    sections.table("cluster_settings", settings.clone());
+    sections.list("topics", topics::export(cluster, &settings, &is_selected));
     sections.list("queues", groups::export_queues(cluster, selected));
     sections.list("groups", groups::export_groups(cluster, selected));
-    sections.list("schemas", schemas::export(&cluster.registry, selected));
+    sections.list("schemas", schemas::export(cluster, selected));
     sections.list("users", users::export(cluster, selected));
     sections.list("acls", acls::export(cluster, selected));
     sections.list("quotas", quotas::export(cluster, selected));
@@ -82,10 +107,116 @@ pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), F
         None => out.show(&document, || text)?,
     }
 
-    let denied = cluster.unread.iter().filter(|(_, error)| error.is_access_denied());
-    let lacks: Vec<String> =
-        denied.map(|(section, error)| format!("the export has no {}: {error}", section.name())).collect();
-    if lacks.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Warning, lacks.join("\n"))) }
+    if let Some(context) = foreign_context(cluster, selected) {
+        out.remark(&format!(
+            "note: the subjects inherit settings from context {context}, which is outside the prefixes"
+        ));
+    }
+    if omissions.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Warning, omissions.join("\n"))) }
+}
+
+/// Whether the user may not list a section. Without the ACLs, it also cannot learn which lists are incomplete.
+fn is_denied(cluster: &ClusterState, section: Section) -> bool {
+    cluster.unread.iter().any(|(unread, error)| *unread == section && error.is_access_denied())
+}
+
+/// Returns a line for each way in which a cluster made from the export would differ.
+async fn omissions(
+    admin: &Admin,
+    cluster: &ClusterState,
+    hidden: HiddenKinds,
+    selected: &Prefixes,
+) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
+    for (section, error) in cluster.unread.iter().filter(|(_, error)| error.is_access_denied()) {
+        let contexts = if *section == Section::ClusterSettings { " and of contexts" } else { "" };
+        lines.push(format!("the export has no {}{contexts}: {error}", section.name()));
+    }
+    if is_denied(cluster, Section::Acls) {
+        lines.push(
+            "the export may lack topics, queues, settings of groups, subjects and settings of subjects: only a user \
+             who may describe the cluster learns whether any are hidden"
+                .to_owned(),
+        );
+    }
+    let lacks = if selected.cover_everything() { "lacks" } else { "may lack" };
+    for objects in hidden::within(admin, cluster, hidden, selected).await? {
+        lines.push(format!("the export {lacks} {objects}"));
+    }
+    for (resource, what, noun) in [
+        (ResourceType::Topic, "the inherited settings of ", "topic"),
+        (ResourceType::Group, "", "queue"),
+        (ResourceType::Subject, "the settings of ", "subject"),
+    ] {
+        let objects = cluster.hidden_settings.iter().filter(|(kind, _)| *kind == resource);
+        if let Some(named) = name_some(noun, objects.map(|(_, name)| name)) {
+            lines.push(format!("the export lacks {what}{named}, for want of describe-configs"));
+        }
+    }
+
+    let mut queues = groups::selected_queues(cluster, selected);
+    queues.retain(|queue| !cluster.hides_settings(ResourceType::Group, queue));
+    if hidden.queue_topics && !queues.is_empty() {
+        lines.push("the export's queues may read more topics, on which you lack describe".to_owned());
+    }
+    if let Some(named) =
+        name_some("dead-letter topic", hidden_letter_topics(admin, cluster, &queues).await?.iter())
+    {
+        lines.push(format!("the export lacks {named}, for want of describe"));
+    }
+    if let Some(named) =
+        name_some("subject", schemas::with_hidden_references(&cluster.registry, selected).iter())
+    {
+        lines.push(format!(
+            "the export lacks {named}, because of references to subjects that you may not describe"
+        ));
+    }
+    for (name, topic) in cluster.topics.iter().filter(|(name, _)| is_exported(name, selected)) {
+        if topic.replicas_min != topic.replicas_max {
+            let range = replica_range(topic.replicas_min as usize, topic.replicas_max as usize);
+            let number = topic.replicas_max;
+            lines.push(format!(
+                "the partitions of topic {name} have {range} replicas; the export gives {number} to all"
+            ));
+        }
+    }
+    Ok(lines)
+}
+
+/// Returns the dead-letter topics that go with these queues, and that the user may not describe.
+async fn hidden_letter_topics(
+    admin: &Admin,
+    cluster: &ClusterState,
+    queues: &BTreeSet<String>,
+) -> Result<Vec<String>, Failure> {
+    let named = queues.iter().filter_map(|queue| cluster.group_settings.get(queue)?.get(DEAD_LETTER_TOPIC));
+    let unseen: BTreeSet<&String> =
+        named.filter(|name| !name.is_empty() && !cluster.topics.contains_key(*name)).collect();
+    let wanted: Vec<Permission> = unseen
+        .iter()
+        .map(|name| Permission::new(AclOperation::Describe, ResourceType::Topic, name))
+        .collect();
+    let missing = admin.missing_permissions(&wanted).await?.unwrap_or_default();
+    Ok(missing.into_iter().map(|permission| permission.name).collect())
+}
+
+/// Returns a text such as "2 topics (a, b)"; `None` without names.
+fn name_some<'a>(noun: &str, names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let mut names: Vec<&str> = names.map(String::as_str).collect();
+    let total = names.len();
+    if total > NAMED_MAX {
+        names.truncate(NAMED_MAX);
+        names.push("…");
+    }
+    (total > 0).then(|| format!("{} ({})", count(total, noun), names.join(", ")))
+}
+
+/// Returns a context that the file lacks, and from which one of its subjects inherits settings.
+fn foreign_context(cluster: &ClusterState, selected: &Prefixes) -> Option<String> {
+    let subjects = cluster.registry.subjects().filter(|name| selected.cover(name));
+    subjects
+        .flat_map(|name| cluster.registry.configured_contexts(name))
+        .find(|context| !selected.cover(context))
 }
 
 /// Whether a topic belongs into the file. `dlq.GROUP` goes with its group.

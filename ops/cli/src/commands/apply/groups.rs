@@ -8,10 +8,11 @@ use super::plan::{Action, Change, Comparison, Plan};
 use super::settings::{self, Settings, SettingsChange};
 use super::state::ClusterState;
 use super::topics::{self, DeclaredTopic};
+use super::usage::Usage;
 use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_client::{Admin, NewTopic};
+use strandline_client::{Admin, Error, ErrorCode, NewTopic, ResourceType};
 use strandline_metadata::Rejection;
 use strandline_metadata::configs::ConfigKind;
 use strandline_metadata::machine::check_group_id;
@@ -20,9 +21,13 @@ use strandline_metadata::share::{
     validate_group_configs,
 };
 use strandline_node::config::plain_number;
+use strandline_operations::preview::usage::LogOffsets;
 use strandline_operations::queues::{
-    DEAD_LETTERS_ENABLE, check_takes_letters, default_settings, for_dead_letters,
+    DEAD_LETTERS_ENABLE, check_takes_letters, compaction_warning, default_settings, for_dead_letters,
 };
+
+/// The key that decides where a queue begins in a topic.
+const OFFSET_RESET: &str = "share.auto.offset.reset";
 
 /// A group of the file.
 pub struct DeclaredGroup {
@@ -90,11 +95,15 @@ pub fn needed_topics(file: &Declaration) -> BTreeSet<&String> {
 }
 
 /// Returns the dead-letter topics of the queues that the file neither declares nor prunes, each with one such queue.
-pub fn foreign_dead_letter_topics<'a>(comparison: &Comparison<'a>) -> BTreeMap<&'a String, &'a String> {
-    let &Comparison { file, cluster, pruned, .. } = comparison;
+pub fn foreign_dead_letter_topics<'a>(
+    comparison: &Comparison<'a>,
+    usage: &Usage,
+) -> BTreeMap<&'a String, &'a String> {
+    let &Comparison { file, cluster, options, .. } = comparison;
     let mut topics = BTreeMap::new();
     for (group, settings) in &cluster.group_settings {
-        let is_foreign = !pruned.cover(group) && !file.groups.contains_key(group);
+        let stays = !options.pruned.cover(group) || usage.is_in_use(group);
+        let is_foreign = stays && !file.groups.contains_key(group);
         if is_foreign
             && cluster.queues.contains_key(group)
             && let Some(topic) = settings.get(DEAD_LETTER_TOPIC)
@@ -103,6 +112,19 @@ pub fn foreign_dead_letter_topics<'a>(comparison: &Comparison<'a>) -> BTreeMap<&
         }
     }
     topics
+}
+
+/// Returns a queue with hidden settings that stays and may write its dead letters to this topic. With `--yes`, there is
+/// none.
+pub fn possible_dead_letter_source<'a>(comparison: &Comparison<'a>, topic: &str) -> Option<&'a String> {
+    let &Comparison { cluster, options, .. } = comparison;
+    let takes_letters =
+        cluster.topics[topic].settings.get(DEAD_LETTERS_ENABLE).is_some_and(|value| value == "true");
+    if options.is_confirmed || !takes_letters {
+        return None;
+    }
+    let mut remaining = cluster.queues.keys().filter(|queue| !options.pruned.cover(queue));
+    remaining.find(|queue| cluster.hides_settings(ResourceType::Group, queue))
 }
 
 fn own_settings(cluster: &ClusterState, group: &str) -> Settings {
@@ -135,24 +157,83 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
             let message = format!("{name} is a consumer group; choose another name for the queue");
             return Err(group.location.locate(Failure::new(Exit::Refused, message)));
         }
-        let current =
-            if queue.is_some() { queue_settings(cluster, name) } else { own_settings(cluster, name) };
+        let kind = if group.is_queue { "queue" } else { "group" };
+        let is_hidden = cluster.hides_settings(ResourceType::Group, name);
+        if is_hidden {
+            plan.cannot_compare(kind, name, &group.location);
+        }
+        let current = if is_hidden && !create {
+            group.settings.clone()
+        } else if queue.is_some() {
+            queue_settings(cluster, name)
+        } else {
+            own_settings(cluster, name)
+        };
         let unread =
             group.topics.iter().filter(|topic| queue.is_none_or(|queue| !queue.topics.contains(topic)));
         let topics: Vec<String> = unread.cloned().collect();
-        let mut details: Vec<String> = topics.iter().map(|topic| format!("reads topic {topic}")).collect();
+        let mut details = Vec::new();
+        for topic in &topics {
+            details.extend(describe_start(comparison, group, topic).await);
+        }
         details.extend(settings::describe(&current, &group.settings));
         if !create && details.is_empty() {
             continue;
         }
         check_timeouts(&client.admin(), group).await?;
         let action = if create { Action::Create } else { Action::Alter };
-        let kind = if group.is_queue { "queue" } else { "group" };
         let settings = SettingsChange::between(&current, &group.settings);
         let change = Change::new(action, kind, name, Operation::PutGroup { settings, create, topics });
         plan.changes.push(change.at(&group.location).with_details(details));
     }
     Ok(())
+}
+
+/// Describes how a queue begins to read a topic.
+async fn describe_start(comparison: &Comparison<'_>, queue: &DeclaredGroup, topic: &str) -> Vec<String> {
+    let mut lines = vec![format!("reads topic {topic}")];
+    if comparison.cluster.topics.contains_key(topic) && begins_at_earliest(queue) {
+        lines.push(match count_records(&comparison.client.admin(), topic).await {
+            Some(records) => format!("Begins with {} of topic {topic}.", count(records as usize, "job")),
+            None => format!("Begins with all records of topic {topic} as jobs."),
+        });
+    }
+    let policy = topic_settings(comparison, topic).and_then(|settings| settings.get("cleanup.policy"));
+    if policy.is_some_and(|policy| policy.contains("compact")) {
+        lines.push(format!("note: {}", compaction_warning(topic)));
+    }
+    lines
+}
+
+fn begins_at_earliest(queue: &DeclaredGroup) -> bool {
+    queue.settings.get(OFFSET_RESET).is_some_and(|start| start == "earliest")
+}
+
+async fn count_records(admin: &Admin, topic: &str) -> Option<i64> {
+    let topic = admin.describe_topic(topic).await.ok()?;
+    Some(LogOffsets::of(admin, &topic).await?.records())
+}
+
+/// Warns of a queue that begins in a topic of a queue that the file lacks, which is how a new name looks.
+pub fn note_repeated_jobs(comparison: &Comparison<'_>, plan: &mut Plan) {
+    let &Comparison { file, cluster, .. } = comparison;
+    for change in &plan.changes {
+        let Operation::PutGroup { topics, .. } = &change.operation else { continue };
+        if !file.groups.get(&change.name).is_some_and(begins_at_earliest) {
+            continue;
+        }
+        for (old, queue) in cluster.queues.iter().filter(|(old, _)| !file.groups.contains_key(*old)) {
+            if let Some(topic) = topics.iter().find(|topic| queue.topics.contains(*topic))
+                && redriven_queue(cluster, old).is_none()
+            {
+                plan.warnings.push(format!(
+                    "queue {} also runs the jobs of topic {topic} that queue {old} has finished; a queue cannot be \
+                     renamed, and {OFFSET_RESET}=latest skips all present jobs",
+                    change.name
+                ));
+            }
+        }
+    }
 }
 
 /// Checks the timeouts of a group's consumers together with the nodes' defaults, as the change itself will.
@@ -185,6 +266,7 @@ async fn implied_topic(
     comparison: &Comparison<'_>,
     name: &str,
     queue: &DeclaredGroup,
+    denial: &mut Option<Error>,
 ) -> Result<NewTopic, Failure> {
     let topic = DeclaredTopic {
         location: queue.location.clone(),
@@ -195,11 +277,15 @@ async fn implied_topic(
             .filter_map(|topic| comparison.file.topics.get(topic)?.replication)
             .max(),
         settings: Settings::from([("cleanup.policy".to_owned(), "delete".to_owned())]),
+        inherited: Settings::new(),
     };
     let request = topic.request(name);
     let checked = comparison.client.admin().create_topic(request.clone().validate_only()).await;
-    checked.map_err(|error| queue.location.locate(error))?;
-    Ok(request)
+    match topics::unless_denied(checked, denial) {
+        // Another run may have created it since the topics were listed.
+        Err(error) if error.code() != Some(ErrorCode::TopicExists) => Err(queue.location.locate(error)),
+        _ => Ok(request),
+    }
 }
 
 async fn plan_job_topics(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
@@ -212,9 +298,12 @@ async fn plan_job_topics(comparison: &Comparison<'_>, plan: &mut Plan) -> Result
             if topic_settings(comparison, name).is_some() || !planned.insert(name) {
                 continue;
             }
-            let operation = Operation::CreateTopic(implied_topic(comparison, name, queue).await?);
+            let mut denial = None;
+            let operation =
+                Operation::CreateTopic(implied_topic(comparison, name, queue, &mut denial).await?);
             let change = Change::new(Action::Create, "topic", name, operation).at(&queue.location);
-            plan.changes.push(change.with_details(vec![format!("for the jobs of queue {group}")]));
+            let details = vec![format!("for the jobs of queue {group}")];
+            plan.changes.push(Change { denial, details, ..change });
         }
     }
     Ok(())
@@ -241,12 +330,14 @@ async fn plan_dead_letter_topics(comparison: &Comparison<'_>, plan: &mut Plan) -
         let writers = groups.values().filter(|other| other.dead_letter_topic() == Some(name));
         let sources =
             writers.flat_map(|writer| &writer.topics).filter(|source| !missing.contains_key(source));
+        let mut denial = None;
         let operation = Operation::CreateDeadLetterTopic {
-            topic: for_dead_letters(implied_topic(comparison, name, queue).await?),
+            topic: for_dead_letters(implied_topic(comparison, name, queue, &mut denial).await?),
             sources: sources.cloned().collect(),
         };
         let change = Change::new(Action::Create, "topic", name, operation).at(&queue.location);
-        plan.changes.push(change.with_details(vec![format!("for the dead letters of queue {group}")]));
+        let details = vec![format!("for the dead letters of queue {group}")];
+        plan.changes.push(Change { denial, details, ..change });
     }
     Ok(())
 }
@@ -257,46 +348,60 @@ fn redriven_queue<'a>(cluster: &ClusterState, group: &'a str) -> Option<&'a str>
 }
 
 /// Plans the deletion of the queues, their topics' progress and the settings that the file lacks.
-pub async fn prune(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
-    let &Comparison { client, file, cluster, pruned } = comparison;
+pub async fn prune(comparison: &Comparison<'_>, usage: &Usage, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, options } = comparison;
+    let pruned = &options.pruned;
     let admin = &client.admin();
     let names: BTreeSet<&String> = cluster.queues.keys().chain(cluster.group_settings.keys()).collect();
     for name in names.into_iter().filter(|name| pruned.cover(name)) {
-        if redriven_queue(cluster, name)
-            .is_some_and(|queue| file.groups.contains_key(queue) || !pruned.cover(queue))
-        {
+        if redriven_queue(cluster, name).is_some_and(|queue| {
+            file.groups.contains_key(queue) || !pruned.cover(queue) || usage.is_in_use(queue)
+        }) {
             continue;
         }
         let settings = SettingsChange::between(&own_settings(cluster, name), &Settings::new());
-        match (cluster.queues.get(name), file.groups.get(name)) {
+        let (change, topics) = match (cluster.queues.get(name), file.groups.get(name)) {
             (Some(queue), Some(declared)) if declared.is_queue => {
                 let mut topics = queue.topics.clone();
                 topics.retain(|topic| !declared.topics.contains(topic));
-                if !topics.is_empty() {
-                    let change =
-                        Change::new(Action::Alter, "queue", name, Operation::LeaveTopics(topics.clone()));
-                    plan.changes.push(with_lost_jobs(admin, change, &topics).await?);
+                if topics.is_empty() {
+                    continue;
                 }
+                (Change::new(Action::Alter, "queue", name, Operation::LeaveTopics(topics.clone())), topics)
             }
-            (_, Some(_)) => {}
+            (_, Some(_)) => continue,
             (Some(queue), None) => {
-                let change =
-                    Change::new(Action::Delete, "queue", name, Operation::DeleteQueue(settings.unset));
-                plan.changes.push(with_lost_jobs(admin, change, &queue.topics).await?);
+                let operation = Operation::DeleteQueue(settings.unset);
+                (Change::new(Action::Delete, "queue", name, operation), queue.topics.clone())
             }
             (None, None) => {
                 let details = settings::describe(&own_settings(cluster, name), &Settings::new());
                 let operation = Operation::PutGroup { settings, create: false, topics: Vec::new() };
-                plan.changes.push(Change::new(Action::Alter, "group", name, operation).with_details(details));
+                (Change::new(Action::Alter, "group", name, operation).with_details(details), Vec::new())
             }
+        };
+        if usage.is_in_use(name) {
+            plan.spare(format_args!("{} {name}", change.kind), "an application may be using it");
+        } else if cluster.queues.contains_key(name) {
+            plan.changes.extend(with_lost_jobs(admin, change, &topics).await?);
+        } else {
+            plan.changes.push(change);
         }
     }
     Ok(())
 }
 
-/// Adds the unfinished jobs of these topics to a change that deletes the queue's progress in them.
-async fn with_lost_jobs(admin: &Admin, mut change: Change, topics: &[String]) -> Result<Change, Failure> {
-    let queue = admin.describe_queue(&change.name).await?;
+/// Adds the unfinished jobs of these topics to a change that deletes the queue's progress in them. Returns `None` if
+/// another run has just deleted the queue.
+async fn with_lost_jobs(
+    admin: &Admin,
+    mut change: Change,
+    topics: &[String],
+) -> Result<Option<Change>, Failure> {
+    let queue = match admin.describe_queue(&change.name).await {
+        Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => return Ok(None),
+        queue => queue?,
+    };
     if !queue.members.is_empty() {
         return Err(Failure::new(Exit::Refused, format_args!("cannot {change}, because it has members"))
             .hint("stop the members first; `strandline queue describe GROUP` shows them"));
@@ -311,16 +416,23 @@ async fn with_lost_jobs(admin: &Admin, mut change: Change, topics: &[String]) ->
         change.details.push(format!("Deletes its progress in topic {topic}, with {jobs}."));
         change.loses_records |= unfinished != Some(0);
     }
-    Ok(change)
+    Ok(Some(change))
 }
 
-/// Returns the entries of the selected queues.
+/// Returns the names of the selected queues.
+pub fn selected_queues(cluster: &ClusterState, selected: &Prefixes) -> BTreeSet<String> {
+    let is_selected = |name: &&String| selected.cover(name) && redriven_queue(cluster, name).is_none();
+    cluster.queues.keys().filter(is_selected).cloned().collect()
+}
+
+/// Returns the entries of the selected queues whose settings are known. An entry cannot say that they are not.
 pub fn export_queues(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
     let mut entries = Vec::new();
-    for (name, queue) in &cluster.queues {
-        if !selected.cover(name) || redriven_queue(cluster, name).is_some() {
+    for name in &selected_queues(cluster, selected) {
+        if cluster.hides_settings(ResourceType::Group, name) {
             continue;
         }
+        let queue = &cluster.queues[name];
         let mut entry = TableBuilder::default();
         entry.text("group", name);
         entry.texts("topics", queue.topics.iter().filter(|topic| cluster.topics.contains_key(*topic)));

@@ -9,11 +9,14 @@
 //! nothing. No state is kept between runs, so the plan after an interruption is the remaining work.
 
 mod acls;
+mod cluster_settings;
 mod declaration;
 mod document;
 mod execute;
 pub mod export;
 mod groups;
+mod hidden;
+mod permissions;
 mod plan;
 mod quotas;
 mod report;
@@ -21,6 +24,7 @@ mod schemas;
 mod settings;
 mod state;
 mod topics;
+mod usage;
 mod users;
 
 pub use declaration::Declaration;
@@ -31,11 +35,12 @@ use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use declaration::Prefixes;
-use plan::Plan;
+use execute::{Executor, Status};
+use plan::{Options, Plan};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::{Client, ClientBuilder};
+use strandline_client::ClientBuilder;
 use tokio::time::Instant;
 
 /// Requests that are under way at the same time.
@@ -80,6 +85,7 @@ x- are ignored, so they can hold anchors. Variables in the text are not replaced
 or else its client id. Only the prefix * covers ACLs of the cluster and default quotas. Dead-letter topics \
 need their own prefix, such as `dlq.shop.`. These objects stay:
 
+    - those whose names begin with one of the file's `exempt_prefixes`
     - the topics of the file's queues and of the ingest pipeline
     - the dead-letter topic of any queue that stays
     - a queue of the file; it loses only its progress in topics that the file does not list
@@ -88,8 +94,14 @@ need their own prefix, such as `dlq.shop.`. These objects stay:
     - your own user, and the ACLs that allow something to it
     - with allow.everyone.if.no.acl.found, the last ACLs of a resource
 
-Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or --yes is missing, and with 8 if
---dry-run finds differences.")]
+Without --yes, the objects that running applications use stay too:
+
+    - queues, because the cluster does not know their waiting workers, and their topics
+    - a group with members, its topics, and the users and ACLs that let the members read
+    - the subjects TOPIC-key and TOPIC-value of a topic that stays
+
+Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or a permission or --yes is missing, \
+and with 8 if --dry-run finds differences or may not compare everything.")]
 pub struct ApplyArgs {
     /// The file, or - for standard input
     file: PathBuf,
@@ -102,9 +114,12 @@ pub struct ApplyArgs {
     /// Delete the objects that the file lacks, if their names begin with one of its `prefixes`
     #[arg(long)]
     prune: bool,
-    /// Allow changes that delete records or drop unfinished jobs, such as a shorter retention
+    /// Allow changes that delete records or drop unfinished jobs, such as a shorter retention, and prune objects in use
     #[arg(long)]
     yes: bool,
+    /// Accept topics that have more partitions than the file says
+    #[arg(long)]
+    allow_more_partitions: bool,
 }
 
 pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Failure> {
@@ -120,8 +135,10 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
         return out.show(&json!({ "file": name, "valid": true }), || format!("{name} is valid"));
     }
     let pruned = if args.prune { file.prefixes.clone() } else { Prefixes::default() };
+    let options =
+        Options { pruned, is_confirmed: args.yes, allows_more_partitions: args.allow_more_partitions };
     let client = connect(global).await?;
-    let plan = Plan::compare(&client, &file, &pruned).await?;
+    let plan = Plan::compare(&client, &file, &options).await?;
     // Neither the changes nor the exit code may depend on a reader of the output, such as `head`.
     if !out.json && !plan.changes.is_empty() {
         let _ = out.line(&report::text(&plan));
@@ -129,16 +146,24 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
     report::print_warnings(&plan, out);
 
     let changes = count(plan.changes.len(), "change");
-    let outcome = if plan.changes.is_empty() {
+    let mut statuses = Vec::new();
+    let outcome = if plan.changes.is_empty() && plan.obstacles.is_empty() {
         Ok(format!("no changes: the cluster matches {name}"))
     } else if args.dry_run {
-        Err(Failure::new(Exit::Warning, format_args!("the cluster differs from {name}: {changes} to make")))
+        report::print_obstacles(&plan, out);
+        let message = if plan.changes.is_empty() {
+            format!("the cluster may differ from {name}: not everything could be compared")
+        } else {
+            format!("the cluster differs from {name}: {changes} to make")
+        };
+        Err(Failure::new(Exit::Warning, message))
     } else {
-        let done = carry_out(&client, &file, &pruned, &plan, args.yes, global.timeout).await;
+        let executor = Executor { client: &client, file: &file, options: &options, timeout: global.timeout };
+        let done = carry_out(&executor, &plan, &mut statuses).await;
         done.map(|()| format!("made {changes}: the cluster matches {name}"))
     };
     if out.json {
-        let _ = out.json_line(&report::json(&plan, args.dry_run, outcome.is_ok()));
+        let _ = out.json_line(&report::json(&plan, &statuses, args.dry_run, outcome.is_ok()));
         return outcome.map(drop);
     }
     out.line(&outcome?)
@@ -147,10 +172,12 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
 /// Applies a file to the cluster of `strandline dev`. Deletes nothing.
 pub async fn at_start(file: &Declaration, client: ClientBuilder, out: Output) -> Result<(), Failure> {
     let client = client.request_timeout(START_TIMEOUT).operation_timeout(START_TIMEOUT).build()?;
-    let pruned = Prefixes::default();
-    let plan = Plan::compare(&client, file, &pruned).await?;
+    // Partitions that were added since the last start cannot be removed, and must not prevent this one.
+    let options = Options { allows_more_partitions: true, ..Options::default() };
+    let plan = Plan::compare(&client, file, &options).await?;
     report::print_warnings(&plan, out);
-    carry_out(&client, file, &pruned, &plan, false, START_TIMEOUT).await?;
+    let executor = Executor { client: &client, file, options: &options, timeout: START_TIMEOUT };
+    carry_out(&executor, &plan, &mut Vec::new()).await?;
     out.remark(&format!("applied {}: {}", file.name, count(plan.changes.len(), "change")));
     Ok(())
 }
@@ -165,28 +192,23 @@ async fn read_in_background(path: PathBuf) -> Result<Declaration, Failure> {
 }
 
 /// Makes the changes, and succeeds only if the cluster then matches the file.
-async fn carry_out(
-    client: &Client,
-    file: &Declaration,
-    pruned: &Prefixes,
-    plan: &Plan,
-    may_lose_records: bool,
-    timeout: Duration,
-) -> Result<(), Failure> {
-    if !may_lose_records && let Some(change) = plan.changes.iter().find(|change| change.loses_records) {
+async fn carry_out(executor: &Executor<'_>, plan: &Plan, statuses: &mut Vec<Status>) -> Result<(), Failure> {
+    let &Executor { client, file, options, timeout } = executor;
+    check_obstacles(plan).map_err(|failure| failure.context("nothing was changed"))?;
+    if !options.is_confirmed
+        && let Some(change) = plan.changes.iter().find(|change| change.loses_records)
+    {
         let message = format!("the plan loses records, first with `{change}`; nothing was changed");
         return Err(Failure::new(Exit::Refused, message).hint("`strandline apply --yes` accepts the loss"));
     }
-    execute::Executor { client, may_lose_records, timeout }.run(&plan.changes).await?;
+    executor.run(&plan.changes, statuses).await?;
 
     // The node that responds may not have applied the last changes yet.
     let began = Instant::now();
     loop {
-        let rest = Plan::compare(client, file, pruned).await.map_err(|failure| {
-            failure.context("the changes were made, but the comparison failed").with_exit(Exit::Failure)
-        })?;
+        let rest = Plan::compare(client, file, options).await.map_err(comparison_failed)?;
         if rest.changes.is_empty() {
-            return Ok(());
+            return check_obstacles(&rest).map_err(comparison_failed);
         }
         if began.elapsed() >= timeout {
             let message =
@@ -196,4 +218,15 @@ async fn carry_out(
         }
         tokio::time::sleep(COMPARE_INTERVAL).await;
     }
+}
+
+/// Fails with the messages of all obstacles, and with the exit code and the hint of the first.
+fn check_obstacles(plan: &Plan) -> Result<(), Failure> {
+    let Some(first) = plan.obstacles.first() else { return Ok(()) };
+    let messages: Vec<&str> = plan.obstacles.iter().map(|obstacle| obstacle.message.as_str()).collect();
+    Err(first.clone().with_message(messages.join("\n")))
+}
+
+fn comparison_failed(failure: Failure) -> Failure {
+    failure.context("the changes were made, but the comparison failed").with_exit(Exit::Failure)
 }

@@ -3,12 +3,14 @@
 use super::declaration::{Declaration, Prefixes};
 use super::document::Location;
 use super::execute::Operation;
-use super::state::{ClusterState, Section};
-use super::{acls, groups, quotas, schemas, topics, users};
-use crate::exit::Failure;
+use super::state::{ClusterState, Section, TopicDetail};
+use super::usage::Usage;
+use super::{acls, cluster_settings, groups, hidden, permissions, quotas, schemas, topics, users};
+use crate::exit::{Exit, Failure};
 use futures::future::LocalBoxFuture;
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
-use strandline_client::Client;
+use strandline_client::{Client, Error};
 use strandline_operations::preview::Preview;
 
 /// Checked changes, in the order in which they must be made.
@@ -16,6 +18,19 @@ use strandline_operations::preview::Preview;
 pub struct Plan {
     pub changes: Vec<Change>,
     pub warnings: Vec<String>,
+    /// Reasons why this user cannot carry the plan out, or cannot compare everything. A dry run only prints them.
+    pub obstacles: Vec<Failure>,
+}
+
+/// The options of a run that shape its plan.
+#[derive(Default)]
+pub struct Options {
+    /// The names whose objects are deleted unless the file has them.
+    pub pruned: Prefixes,
+    /// Whether records may be lost, and objects in use may be deleted (`--yes`).
+    pub is_confirmed: bool,
+    /// Whether a topic may have more partitions than the file says.
+    pub allows_more_partitions: bool,
 }
 
 /// The inputs of a plan.
@@ -23,56 +38,122 @@ pub struct Comparison<'a> {
     pub client: &'a Client,
     pub file: &'a Declaration,
     pub cluster: &'a ClusterState,
-    /// The names whose objects are deleted unless the file has them.
-    pub pruned: &'a Prefixes,
+    pub options: &'a Options,
 }
 
 impl Plan {
-    /// Compares the cluster with the file, and changes nothing.
+    /// Compares the cluster with the file. That changes nothing, and needs only the permissions to read.
     pub fn compare<'a>(
         client: &'a Client,
         file: &'a Declaration,
-        pruned: &'a Prefixes,
+        options: &'a Options,
     ) -> LocalBoxFuture<'a, Result<Plan, Failure>> {
         Box::pin(async move {
-            let mut sections = Section::ALL.to_vec();
-            sections.retain(|section| declares(file, *section) || !pruned.is_empty());
-            let cluster =
-                ClusterState::read(client, &sections, &|name: &str| file.topics.contains_key(name)).await?;
+            let cluster = &read_cluster(client, file, &options.pruned).await?;
             let mut plan = Plan::default();
-            for (section, error) in &cluster.unread {
-                if declares(file, *section) {
-                    return Err(Failure::from(error.clone()));
-                }
-                plan.warnings.push(format!("{} are not pruned: {error}", section.name()));
-            }
 
-            // As in a restore, ACLs come after the objects, because a new one may deny the other steps.
-            let comparison = &Comparison { client, file, cluster: &cluster, pruned };
+            // New topics get the cluster's defaults. As in a restore, ACLs come after the objects, because a new one
+            // may deny the other steps.
+            let comparison = &Comparison { client, file, cluster, options };
+            cluster_settings::plan(comparison, &mut plan).await?;
             let registry = schemas::plan(comparison, &mut plan).await?;
             topics::plan(comparison, &mut plan).await?;
             groups::plan(comparison, &mut plan).await?;
             quotas::plan(comparison, &mut plan);
             users::plan(comparison, &mut plan).await?;
-            acls::plan(comparison, &mut plan)?;
+            acls::plan(comparison, &mut plan).await?;
 
             // Nothing is deleted before its replacement exists.
-            if !pruned.is_empty() {
-                let own_principal = client.admin().who_am_i().await?.principal;
-                groups::prune(comparison, &mut plan).await?;
-                topics::prune(comparison, &mut plan).await?;
-                schemas::prune(comparison, registry, &mut plan);
-                users::prune(comparison, &own_principal, &mut plan);
-                quotas::prune(comparison, &mut plan);
-                acls::prune(comparison, &own_principal, &mut plan).await?;
+            if !options.pruned.is_empty() {
+                plan.prune(comparison, registry).await?;
             }
+            groups::note_repeated_jobs(comparison, &mut plan);
+            users::note_remaining_acls(comparison, &mut plan);
+            permissions::check(&client.admin(), &mut plan).await?;
             Ok(plan)
         })
+    }
+
+    async fn prune(
+        &mut self,
+        comparison: &Comparison<'_>,
+        registry: schemas::Registry,
+    ) -> Result<(), Failure> {
+        let &Comparison { client, cluster, options, .. } = comparison;
+        let admin = &client.admin();
+        for (section, error) in &cluster.unread {
+            self.warnings.push(format!("{} are not pruned: {error}", section.name()));
+        }
+        for objects in hidden::within(admin, cluster, hidden::kinds(admin).await?, &options.pruned).await? {
+            self.warnings.push(format!("{objects} are not pruned"));
+        }
+
+        let own_principal = admin.who_am_i().await?.principal;
+        let usage =
+            &if options.is_confirmed { Usage::default() } else { Usage::read(admin, cluster).await? };
+        groups::prune(comparison, usage, self).await?;
+        topics::prune(comparison, usage, self).await?;
+        schemas::prune(comparison, registry, self);
+        users::prune(comparison, usage, &own_principal, self);
+        quotas::prune(comparison, self);
+        acls::prune(comparison, usage, &own_principal, self).await
+    }
+
+    /// Notes that an object in use stays.
+    pub fn spare(&mut self, object: impl Display, reason: impl Display) {
+        self.warnings.push(format!("{object} is not pruned without --yes, because {reason}"));
+    }
+
+    /// Notes that the user may not read the settings of an object of the file.
+    pub fn cannot_compare(&mut self, kind: &str, name: &str, location: &Location) {
+        let message = format!("cannot compare the settings of {kind} {name} without describe-configs on it");
+        let failure = Failure::new(Exit::Refused, message).hint("`strandline acl add` grants permissions");
+        self.obstacles.push(location.locate(failure));
+    }
+}
+
+/// Reads the objects that a plan depends on. Fails if the user may not list a kind of object that the file has.
+async fn read_cluster(
+    client: &Client,
+    file: &Declaration,
+    pruned: &Prefixes,
+) -> Result<ClusterState, Failure> {
+    let mut sections = Section::ALL.to_vec();
+    sections.retain(|section| is_needed(file, pruned, *section));
+    let detail = |name: &str| match file.topics.get(name) {
+        None => TopicDetail::Listed,
+        Some(topic) if topic.inherited.is_empty() => TopicDetail::Own,
+        Some(_) => TopicDetail::Inherited,
+    };
+    let mut cluster = ClusterState::read(client, &sections, &detail).await?;
+    if let Some((_, error)) = cluster.unread.iter().find(|(section, _)| declares(file, *section)) {
+        return Err(error.clone().into());
+    }
+
+    let mut groups: BTreeSet<String> = file.groups.keys().cloned().collect();
+    if !pruned.is_empty() {
+        groups.extend(cluster.queues.keys().cloned());
+    }
+    let admin = &client.admin();
+    cluster.find_hidden_groups(admin, groups).await?;
+    cluster.find_hidden_scopes(admin, file.subjects.keys().cloned().collect()).await?;
+    Ok(cluster)
+}
+
+fn is_needed(file: &Declaration, pruned: &Prefixes, section: Section) -> bool {
+    match section {
+        Section::ClusterSettings => declares(file, section),
+        // The notes on users and on ACLs refer to each other. One permission lists both.
+        Section::Users | Section::Acls => {
+            declares(file, Section::Users) || declares(file, Section::Acls) || !pruned.is_empty()
+        }
+        _ => declares(file, section) || !pruned.is_empty(),
     }
 }
 
 fn declares(file: &Declaration, section: Section) -> bool {
     match section {
+        Section::ClusterSettings => !file.cluster_settings.is_empty(),
         Section::Groups => !file.groups.is_empty(),
         Section::Schemas => !file.subjects.is_empty(),
         Section::Users => !file.users.is_empty(),
@@ -113,6 +194,9 @@ pub struct Change {
     pub preview: Option<Preview>,
     /// Whether it needs `--yes`.
     pub loses_records: bool,
+    /// The cluster's refusal to check the change for this user. Nodes of earlier releases tell no other missing
+    /// permission in advance.
+    pub denial: Option<Error>,
 }
 
 impl Change {
@@ -128,6 +212,7 @@ impl Change {
             details: Vec::new(),
             preview: None,
             loses_records: false,
+            denial: None,
         }
     }
 

@@ -109,7 +109,8 @@ pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) {
 
 /// Plans the removal of the quotas that the file lacks.
 pub fn prune(comparison: &Comparison<'_>, plan: &mut Plan) {
-    for quota in comparison.cluster.quotas.iter().filter(|quota| is_within(quota, comparison.pruned)) {
+    for quota in comparison.cluster.quotas.iter().filter(|quota| is_within(quota, &comparison.options.pruned))
+    {
         let name = describe(quota);
         if !comparison.file.quotas.contains_key(&name) {
             let unlimited = Quota { limits: BTreeMap::new(), ..quota.clone() };
@@ -154,6 +155,7 @@ pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
 mod tests {
     use super::*;
     use crate::commands::apply::Declaration;
+    use crate::commands::apply::plan::Options;
     use std::path::Path;
     use strandline_client::Client;
 
@@ -171,7 +173,7 @@ mod tests {
                 cluster.quotas.push(Quota { user, client_id: None, limits: [(key.to_owned(), 1)].into() });
             }
             let comparison =
-                Comparison { client: &client, file: &file, cluster: &cluster, pruned: &file.prefixes };
+                Comparison { client: &client, file: &file, cluster: &cluster, options: &Options::default() };
             let mut planned = Plan::default();
             plan(&comparison, &mut planned);
             let replaces = matches!(planned.changes[0].operation, Operation::ReplaceQuota(_));

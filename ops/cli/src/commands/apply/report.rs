@@ -1,5 +1,6 @@
 //! Prints a plan.
 
+use super::execute::Status;
 use super::plan::Plan;
 use crate::commands::preview;
 use crate::output::Output;
@@ -18,11 +19,13 @@ pub fn text(plan: &Plan) -> String {
     lines.join("\n")
 }
 
-/// Returns the document of `--json`. `matches` says whether the cluster matches the file at the end.
-pub fn json(plan: &Plan, dry_run: bool, matches: bool) -> Value {
+/// Returns the document of `--json`. `statuses` has those of the changes that were tried, and `matches` says whether
+/// the cluster matches the file at the end.
+pub fn json(plan: &Plan, statuses: &[Status], dry_run: bool, matches: bool) -> Value {
     let mut changes = Vec::new();
-    for change in &plan.changes {
+    for (index, change) in plan.changes.iter().enumerate() {
         changes.push(json!({
+            "status": statuses.get(index).map_or("planned", |status| status.name()),
             "action": change.action.verb(),
             "kind": change.kind,
             "name": change.name,
@@ -32,12 +35,22 @@ pub fn json(plan: &Plan, dry_run: bool, matches: bool) -> Value {
             "preview": change.preview.as_ref().map(|found| preview::document(found, json!({}))),
         }));
     }
-    json!({ "dry_run": dry_run, "matches": matches, "changes": changes, "warnings": plan.warnings })
+    let obstacles: Vec<&String> = plan.obstacles.iter().map(|obstacle| &obstacle.message).collect();
+    json!({
+        "dry_run": dry_run, "matches": matches, "changes": changes, "warnings": plan.warnings, "obstacles": obstacles,
+    })
 }
 
 /// Prints the warnings to standard error.
 pub fn print_warnings(plan: &Plan, out: Output) {
     for warning in &plan.warnings {
         out.remark(&format!("warning: {warning}"));
+    }
+}
+
+/// Prints the obstacles of a dry run to standard error.
+pub fn print_obstacles(plan: &Plan, out: Output) {
+    for obstacle in &plan.obstacles {
+        out.remark(&format!("warning: a real run would be refused: {}", obstacle.message));
     }
 }

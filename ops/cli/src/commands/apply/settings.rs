@@ -17,10 +17,13 @@ type Normalize = fn(&str, &str) -> Result<String, Rejection>;
 
 /// Reads the member `config`.
 pub fn read(fields: &Fields, normalize: Normalize) -> Result<Settings, Failure> {
+    fields.get("config").map_or(Ok(Settings::new()), |config| read_table(config, normalize))
+}
+
+/// Reads a table of settings.
+pub fn read_table(table: &Node, normalize: Normalize) -> Result<Settings, Failure> {
     let mut settings = Settings::new();
-    if let Some(config) = fields.get("config") {
-        add_members(&mut settings, "", config, normalize)?;
-    }
+    add_members(&mut settings, "", table, normalize)?;
     Ok(settings)
 }
 

@@ -1,17 +1,19 @@
 //! The section `users`. Passwords are neither in the file nor in any output.
 
+use super::acls;
 use super::declaration::{Prefixes, declare, read_named_file};
 use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
 use super::plan::{Action, Change, Comparison, Plan};
 use super::state::ClusterState;
+use super::usage::Usage;
 use crate::exit::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env::{self, VarError};
 use std::num::NonZeroU32;
 use std::path::Path;
-use strandline_client::StoredCredential;
 use strandline_client::scram::{Keys, ScramMechanism};
+use strandline_client::{AccessRule, StoredCredential};
 use strandline_metadata::access::{check_new_user, is_reserved};
 use strandline_metadata::{CredentialChange, Rejection};
 
@@ -94,16 +96,28 @@ fn single_line(text: &str, location: &Location) -> Result<Password, Failure> {
 pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
     let &Comparison { client, file, cluster, .. } = comparison;
     let admin = client.admin();
-    // Reading the hashes needs the same permission as setting a password, so this checks that too.
     let mut credentials: BTreeMap<String, Vec<StoredCredential>> = BTreeMap::new();
-    if let Some(user) = file.users.values().find(|user| matches!(user.password, Password::Known(_))) {
-        let stored = admin.export_users().await.map_err(|error| user.location.locate(error))?;
-        credentials.extend(stored.into_iter().map(|user| (user.name, user.credentials)));
+    let mut may_compare = true;
+    let compared = file
+        .users
+        .iter()
+        .find(|(name, user)| matches!(user.password, Password::Known(_)) && cluster.users.contains(*name));
+    if let Some((_, user)) = compared {
+        match admin.export_users().await {
+            Ok(stored) => credentials.extend(stored.into_iter().map(|user| (user.name, user.credentials))),
+            // Reading the hashes needs the same permission as setting a password.
+            Err(error) if error.is_access_denied() => {
+                may_compare = false;
+                plan.obstacles
+                    .push(user.location.locate(Failure::from(error).context("cannot compare passwords")));
+            }
+            Err(error) => return Err(user.location.locate(error)),
+        }
     }
     for (name, user) in &file.users {
         let location = &user.location;
         if !cluster.users.contains(name) {
-            plan.changes.push(creation(name, user)?);
+            plan_creation(name, user, plan)?;
             continue;
         }
         match &user.password {
@@ -112,6 +126,7 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
                 plan.warnings
                     .push(format!("{location}: {variable} is not set, so user {name} keeps its password"));
             }
+            Password::Known(_) if !may_compare => {}
             Password::Known(password) => {
                 if credentials.get(name).is_some_and(|all| all.iter().all(|stored| accepts(stored, password)))
                 {
@@ -134,20 +149,26 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
     Ok(())
 }
 
-fn creation(name: &str, user: &DeclaredUser) -> Result<Change, Failure> {
+fn plan_creation(name: &str, user: &DeclaredUser, plan: &mut Plan) -> Result<(), Failure> {
     let location = &user.location;
     check_name(name).map_err(|rejection| location.rejected(rejection))?;
-    match &user.password {
-        Password::Known(password) => {
-            let operation = Operation::AddUser { password: password.clone() };
-            Ok(Change::new(Action::Create, "user", name, operation).at(location))
+    let password = match &user.password {
+        Password::Known(password) => password.clone(),
+        // A job that only shows the plan has no secrets. The obstacle keeps this change from being made.
+        Password::Unset(variable) => {
+            let message = format!("the new user {name} needs a password; set the variable {variable}");
+            plan.obstacles.push(location.mistake(message));
+            String::new()
         }
-        Password::Unset(variable) => Err(location
-            .mistake(format_args!("the new user {name} needs a password; set the variable {variable}"))),
         Password::Unmanaged => {
-            Err(location.mistake(format_args!("the new user {name} needs `password_file` or `password_env`")))
+            return Err(
+                location.mistake(format_args!("the new user {name} needs `password_file` or `password_env`"))
+            );
         }
-    }
+    };
+    plan.changes
+        .push(Change::new(Action::Create, "user", name, Operation::AddUser { password }).at(location));
+    Ok(())
 }
 
 fn check_name(name: &str) -> Result<(), Rejection> {
@@ -173,13 +194,55 @@ fn accepts(credential: &StoredCredential, password: &str) -> bool {
 }
 
 /// Plans the removal of the users that the file lacks.
-pub fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) {
-    let &Comparison { file, cluster, pruned, .. } = comparison;
-    for name in cluster.users.iter().filter(|name| pruned.cover(name) && !file.users.contains_key(*name)) {
-        if own_principal == format!("User:{name}") {
+pub fn prune(comparison: &Comparison<'_>, usage: &Usage, own_principal: &str, plan: &mut Plan) {
+    let &Comparison { file, cluster, options, .. } = comparison;
+    for name in
+        cluster.users.iter().filter(|name| options.pruned.cover(name) && !file.users.contains_key(*name))
+    {
+        let principal = format!("User:{name}");
+        if principal == own_principal {
             plan.warnings.push(format!("user {name} is not pruned, because this run logs in with it"));
+        } else if let Some(group) = usage.group_of(&principal) {
+            plan.spare(
+                format_args!("user {name}"),
+                format_args!("the members of group {group} may log in with it"),
+            );
         } else {
             plan.changes.push(Change::new(Action::Delete, "user", name, Operation::RemoveUser));
+        }
+    }
+}
+
+/// Adds the ACLs that a removed user leaves behind, and those that a new user gets although the file lacks them.
+pub fn note_remaining_acls(comparison: &Comparison<'_>, plan: &mut Plan) {
+    let &Comparison { file, cluster, .. } = comparison;
+    let mut remaining: BTreeSet<&AccessRule> = cluster.acls.iter().chain(file.acls.keys()).collect();
+    for change in &plan.changes {
+        if let Operation::RemoveAcls(rules) = &change.operation {
+            for rule in rules {
+                remaining.remove(rule);
+            }
+        }
+    }
+    let mut by_principal: BTreeMap<&str, Vec<&AccessRule>> = BTreeMap::new();
+    for rule in remaining {
+        by_principal.entry(&rule.principal).or_default().push(rule);
+    }
+    for change in plan.changes.iter_mut().filter(|change| change.kind == "user") {
+        let Some(rules) = by_principal.get(format!("User:{}", change.name).as_str()) else { continue };
+        let rules = rules.iter().copied();
+        match change.action {
+            Action::Create => {
+                for acl in acls::describe_all(rules.filter(|rule| !file.acls.contains_key(*rule))) {
+                    change.details.push(format!("Gets the ACL `{acl}`, which the file does not have."));
+                }
+            }
+            Action::Delete => {
+                for acl in acls::describe_all(rules) {
+                    change.details.push(format!("Leaves the ACL `{acl}` to the next user of this name."));
+                }
+            }
+            Action::Alter => {}
         }
     }
 }

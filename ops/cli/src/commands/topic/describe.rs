@@ -2,6 +2,7 @@
 
 use super::tiers::Tiers;
 use crate::commands::bottlenecks::Bottlenecks;
+use crate::commands::preview::replica_range;
 use crate::exit::Failure;
 use crate::output::{Output, grouped};
 use crate::table::{facts, list, or_dash, table};
@@ -125,6 +126,13 @@ fn replication(topic: &TopicDescription) -> usize {
     topic.partitions.first().map_or(0, |p| p.replicas.len())
 }
 
+/// Formats the lowest and the highest number of replicas among the partitions.
+fn range(topic: &TopicDescription, replicas: impl Fn(&PartitionDescription) -> usize) -> String {
+    let lowest = topic.partitions.iter().map(&replicas).min().unwrap_or(0);
+    let highest = topic.partitions.iter().map(&replicas).max().unwrap_or(0);
+    replica_range(lowest, highest)
+}
+
 fn under_replicated(topic: &TopicDescription, intended: &IntendedReplicas) -> usize {
     topic.partitions.iter().filter(|p| p.isr.len() < intended.of(topic, p)).count()
 }
@@ -222,8 +230,8 @@ fn page(
         ("topic", topic.name.to_string()),
         ("id", topic.id.to_string()),
         ("partitions", topic.partitions.len().to_string()),
-        ("replicas", replication(topic).to_string()),
-        ("intended replicas", intended.largest(topic).to_string()),
+        ("replicas", range(topic, |partition| partition.replicas.len())),
+        ("intended replicas", range(topic, |partition| intended.of(topic, partition))),
         ("under-replicated", under_replicated(topic, intended).to_string()),
         ("offsets in log", records.map_or_else(|| "-".to_owned(), |n| grouped(n.max(0) as u64))),
     ]);

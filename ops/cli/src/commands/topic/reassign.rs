@@ -2,6 +2,7 @@
 
 use super::{Target, parse_target};
 use crate::commands::cluster::show_cancelled;
+use crate::commands::preview::fewer_replicas_risk;
 use crate::commands::watch::{Goal, Watch, count, finish, not_visible, parse_node, show_plan};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -11,6 +12,7 @@ use strandline_client::{Admin, PartitionDescription, ReplicaMove, TopicPartition
 
 /// Move a topic, or one of its partitions, to the nodes that you name
 ///
+/// Name a node for each replica: with fewer nodes, fewer replicas remain.
 /// No replica is given up before the new ones are in sync. The first node is the preferred leader; for a whole
 /// topic, the partitions take turns with the nodes. Interrupting the command stops only the display.
 #[derive(Debug, clap::Args)]
@@ -65,6 +67,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
     }
     check_nodes(&args.to, admin).await?;
     let moves = planned(partitions.clone(), &args.to, args.target.partition.is_none());
+    warn_of_fewer_replicas(&moves, out);
     let summary = match moves.len() {
         0 => "nothing to do: the replicas are on these nodes already".to_owned(),
         some => format!("would change {}", count(some, "partition")),
@@ -110,6 +113,20 @@ fn planned(
     planned.flatten().collect()
 }
 
+/// Warns of moves that leave fewer copies: `--to 2` reads like "move it to node 2", and gives up the other replicas.
+fn warn_of_fewer_replicas(moves: &[ReplicaMove], out: Output) {
+    let lowering: Vec<&ReplicaMove> =
+        moves.iter().filter(|change| change.to.len() < change.from.len()).collect();
+    let Some(first) = lowering.first() else { return };
+    out.remark(&format!(
+        "warning: this lowers the replicas of {} from {} to {}. {}",
+        count(lowering.len(), "partition"),
+        first.from.len(),
+        first.to.len(),
+        fewer_replicas_risk(first.to.len())
+    ));
+}
+
 /// Refuses nodes that do not exist or are named twice before anything is moved.
 async fn check_nodes(nodes: &[u64], admin: &Admin) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
@@ -136,6 +153,7 @@ pub async fn set_replication(
         watch.changes_nothing();
     }
     let mut moves = admin.set_replication(topic, replicas, dry_run).await?;
+    warn_of_fewer_replicas(&moves, out);
     let number = replicas as usize;
     if dry_run {
         let short = moves.iter().filter(|change| change.to.len() < number).count();

@@ -1,10 +1,11 @@
 //! Reads and writes the entries of the section.
 
 use super::ScopeConfig;
-use super::registry::{Registry, StoredVersion};
+use super::registry::{Registry, StoredVersion, target};
 use crate::commands::apply::declaration::{Prefixes, declare, read_named_file};
 use crate::commands::apply::document::{Fields, Location, Node, TableBuilder};
 use crate::commands::apply::settings::Settings;
+use crate::commands::apply::state::ClusterState;
 use crate::commands::schema::file::guess_type;
 use crate::exit::Failure;
 use serde_json::Value;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use strandline_backup::schemas::scopes;
+use strandline_client::ResourceType;
 use strandline_client::schemas::{SchemaContent, SchemaReference, SchemaType, Version};
 use strandline_metadata::registry::Subject;
 use strandline_node::{stored_metadata, stored_rule_set};
@@ -26,6 +28,8 @@ type Normalizer = fn(&str) -> Result<Arc<str>, String>;
 pub struct DeclaredSubject {
     pub location: Location,
     pub settings: ScopeConfig,
+    /// Whether the file leaves the settings as they are, because its author could not read them.
+    pub keeps_settings: bool,
     /// The oldest first.
     pub versions: Vec<DeclaredVersion>,
 }
@@ -46,7 +50,7 @@ pub fn read(
     directory: &Path,
     subjects: &mut BTreeMap<String, DeclaredSubject>,
 ) -> Result<(), Failure> {
-    let mut keys = vec!["subject", "context", "versions"];
+    let mut keys = vec!["subject", "context", "versions", "keep_settings"];
     keys.extend(VERSION_KEYS);
     keys.extend(scopes::KEYS.map(|(_, key)| key));
     for fields in Fields::of_named(section, &keys)? {
@@ -55,8 +59,12 @@ pub fn read(
         let subject = DeclaredSubject {
             location: location.clone(),
             settings: read_settings(&fields)?,
+            keeps_settings: fields.flag("keep_settings")?,
             versions: read_versions(&fields, directory)?,
         };
+        if subject.keeps_settings && !subject.settings.is_empty() {
+            return Err(location.mistake("give settings or `keep_settings`, not both"));
+        }
         if name.is_context() && !subject.versions.is_empty() {
             return Err(
                 location.mistake("a context has only settings; name its subjects as :.CONTEXT:SUBJECT")
@@ -184,11 +192,34 @@ pub fn written_settings(members: &ScopeConfig) -> Settings {
     settings
 }
 
+/// Returns the subjects that need a selected subject which the user may not see. A file with them could not be applied.
+pub fn with_hidden_references(registry: &Registry, selected: &Prefixes) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    loop {
+        let before = found.len();
+        for name in registry.versions.keys().filter(|name| selected.cover(name)) {
+            for reference in registry.living(name).into_iter().flat_map(|version| &version.content.references)
+            {
+                let used = target(name, reference);
+                if found.contains(&used) || (selected.cover(&used) && !registry.versions.contains_key(&used))
+                {
+                    found.insert(name.clone());
+                }
+            }
+        }
+        if found.len() == before {
+            return found;
+        }
+    }
+}
+
 /// Returns the entries of the selected subjects and contexts.
-pub fn export(registry: &Registry, selected: &Prefixes) -> Vec<Node> {
+pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let registry = &cluster.registry;
+    let left_out = with_hidden_references(registry, selected);
     let names: BTreeSet<&String> = registry.versions.keys().chain(registry.settings.keys()).collect();
     let mut entries = Vec::new();
-    for name in names.into_iter().filter(|name| selected.cover(name)) {
+    for name in names.into_iter().filter(|name| selected.cover(name) && !left_out.contains(*name)) {
         let settings = registry.settings.get(name).map(written_settings).unwrap_or_default();
         let living = registry.living(name);
         if settings.is_empty() && living.is_empty() {
@@ -200,6 +231,9 @@ pub fn export(registry: &Registry, selected: &Prefixes) -> Vec<Node> {
             entry.text("context", &subject.context);
         } else {
             entry.text("subject", name);
+        }
+        if cluster.hides_settings(ResourceType::Subject, name) {
+            entry.text("keep_settings", true);
         }
         for (key, value) in &settings {
             entry.text(key, value);

@@ -6,7 +6,7 @@ mod entries;
 mod planner;
 mod registry;
 
-pub use entries::{DeclaredSubject, export, read};
+pub use entries::{DeclaredSubject, export, read, with_hidden_references};
 pub use planner::{plan, prune};
 pub use registry::Registry;
 

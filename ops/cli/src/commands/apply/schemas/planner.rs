@@ -7,17 +7,31 @@ use crate::commands::apply::document::Location;
 use crate::commands::apply::execute::Operation;
 use crate::commands::apply::plan::{Action, Change, Comparison, Plan};
 use crate::commands::apply::settings;
+use crate::commands::apply::state::ClusterState;
 use crate::exit::{Exit, Failure};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_backup::schemas::scopes;
+use strandline_client::ResourceType;
 use strandline_client::schemas::{Mode, SchemaContent, SchemaQuery, SchemaReference, Schemas, Version, code};
 use strandline_metadata::registry::Subject;
 
 /// Plans the settings and the missing versions. Returns the registry as it will be.
 pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<Registry, Failure> {
     let subjects = &comparison.file.subjects;
+    for (name, subject) in subjects {
+        if subject.keeps_settings || !comparison.cluster.hides_settings(ResourceType::Subject, name) {
+            continue;
+        }
+        if subject.settings.is_empty() {
+            // Registering schemas needs no permission for settings.
+            plan.warnings.push(format!("subject {name} keeps its settings, which you may not read"));
+        } else {
+            plan.cannot_compare("subject", name, &subject.location);
+        }
+    }
     let mut planner = Planner {
+        cluster: comparison.cluster,
         schemas: comparison.client.schemas(),
         subjects,
         current: &comparison.cluster.registry,
@@ -28,17 +42,18 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<Regist
     };
     // Subjects inherit from contexts, so those come first.
     for (name, context) in subjects.iter().filter(|(name, _)| Subject::parse(name).is_context()) {
-        planner.configure(name, context.settings.clone(), &context.location)?;
+        planner.configure(name, planner.wanted_settings(name), &context.location)?;
     }
     planner.place_versions().await?;
     for (name, subject) in subjects {
-        planner.configure(name, subject.settings.clone(), &subject.location)?;
+        planner.configure(name, planner.wanted_settings(name), &subject.location)?;
         planner.warn_of_later_version(name);
     }
     Ok(planner.planned)
 }
 
 struct Planner<'a> {
+    cluster: &'a ClusterState,
     schemas: Schemas,
     subjects: &'a BTreeMap<String, DeclaredSubject>,
     current: &'a Registry,
@@ -52,6 +67,15 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Returns the settings that a subject or a context of the file has after the run.
+    fn wanted_settings(&self, name: &str) -> ScopeConfig {
+        let declared = &self.subjects[name];
+        if declared.keeps_settings || self.cluster.hides_settings(ResourceType::Subject, name) {
+            return self.current.settings.get(name).cloned().unwrap_or_default();
+        }
+        declared.settings.clone()
+    }
+
     /// Finds or plans each version, after the earlier ones of its subject and after those that it refers to.
     async fn place_versions(&mut self) -> Result<(), Failure> {
         let subjects = self.subjects;
@@ -172,7 +196,7 @@ impl Planner<'_> {
     ) -> Result<u32, Failure> {
         let location = &version.location;
         self.check_mode(name, &[Mode::ReadWrite], location)?;
-        let mut settings = self.subjects[name].settings.clone();
+        let mut settings = self.wanted_settings(name);
         // With an alias, another subject would get the version.
         settings.remove("alias");
         if version.is_unchecked {
@@ -199,7 +223,11 @@ impl Planner<'_> {
     async fn problems(&self, name: &str, content: &SchemaContent) -> Result<Vec<String>, Failure> {
         let is_changed = lineage(name).iter().any(|scope| self.changed.contains(scope));
         if !is_changed && self.references_exist(name, content) {
-            return Ok(self.schemas.check(name, content, None, None).await?.problems);
+            match self.schemas.check(name, content, None, None).await {
+                // The plan names the missing permission.
+                Err(error) if error.is_access_denied() => {}
+                checked => return Ok(checked?.problems),
+            }
         }
         let problems = self.planned.problems(name, content, &self.planned.living(name));
         problems.map_err(|why| Failure::usage(format_args!("subject {name}: {why}")))
@@ -249,12 +277,15 @@ fn configuration(scope: &str, current: ScopeConfig, wanted: ScopeConfig) -> Chan
 /// Plans the deletion of the subjects that the file lacks, each before those that it refers to. `planned` is the
 /// result of [`plan`].
 pub fn prune(comparison: &Comparison<'_>, mut planned: Registry, plan: &mut Plan) {
-    let &Comparison { file, cluster, pruned, .. } = comparison;
+    let &Comparison { file, cluster, options, .. } = comparison;
     let registry = &cluster.registry;
     let mut surplus: BTreeSet<&String> = registry.versions.keys().chain(registry.settings.keys()).collect();
     surplus.retain(|name| {
-        pruned.cover(name) && !file.subjects.contains_key(*name) && !Subject::parse(name).is_context()
+        options.pruned.cover(name) && !file.subjects.contains_key(*name) && !Subject::parse(name).is_context()
     });
+    if !options.is_confirmed {
+        spare_subjects_of_topics(comparison, &mut surplus, plan);
+    }
     loop {
         let referenced = planned.referenced_subjects();
         let is_free = |name: &&String| !referenced.contains(*name) && registry.mode(name) == Mode::ReadWrite;
@@ -285,5 +316,26 @@ pub fn prune(comparison: &Comparison<'_>, mut planned: Registry, plan: &mut Plan
             mode => format!("its mode is {mode}"),
         };
         plan.warnings.push(format!("subject {name} is not pruned, because {reason}"));
+    }
+}
+
+/// Keeps the subjects that serializers register and look up for the topics that exist after the run.
+fn spare_subjects_of_topics(comparison: &Comparison<'_>, surplus: &mut BTreeSet<&String>, plan: &mut Plan) {
+    let mut topics: BTreeSet<String> = comparison.cluster.topics.keys().cloned().collect();
+    for change in plan.changes.iter().filter(|change| change.kind == "topic") {
+        if change.action == Action::Delete {
+            topics.remove(&change.name);
+        } else {
+            topics.insert(change.name.clone());
+        }
+    }
+    for name in surplus.clone() {
+        let topic = name.strip_suffix("-value").or(name.strip_suffix("-key"));
+        if let Some(topic) = topic.filter(|topic| topics.contains(*topic))
+            && !comparison.cluster.registry.living(name).is_empty()
+        {
+            plan.spare(format_args!("subject {name}"), format_args!("it belongs to topic {topic}"));
+            surplus.remove(name);
+        }
     }
 }

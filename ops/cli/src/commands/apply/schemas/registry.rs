@@ -65,6 +65,19 @@ impl Registry {
         Ok(registry)
     }
 
+    /// Returns the names of the subjects that have versions.
+    pub fn subjects(&self) -> impl Iterator<Item = &String> {
+        self.versions.keys()
+    }
+
+    /// Returns the contexts with settings from which a subject inherits.
+    pub fn configured_contexts(&self, subject: &str) -> Vec<String> {
+        let contexts = lineage(subject).into_iter().skip(1);
+        contexts
+            .filter(|context| self.settings.get(context).is_some_and(|settings| !settings.is_empty()))
+            .collect()
+    }
+
     /// Returns the versions of a subject that are not deleted.
     pub fn living(&self, subject: &str) -> Vec<&StoredVersion> {
         self.versions.get(subject).into_iter().flatten().filter(|version| !version.is_deleted).collect()
