@@ -106,3 +106,28 @@ fn a_file_changes_and_deletes_only_what_it_may() {
     assert!(!rest.contains("shop."), "{rest}");
     assert_says(&rest, &["name: other", "cluster: true", "default_client_id"]);
 }
+
+#[test]
+fn a_directory_with_strimzis_resources_is_applied_and_pruned_as_one_file() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("strimzi.yaml"), include_str!("strimzi.yaml")).unwrap();
+    std::fs::write(directory.path().join("own.yaml"), "prefixes: [shop.]\ntopics: [shop.mail]").unwrap();
+    let path = directory.path().to_str().unwrap();
+    let dev = Dev::start_with_env(1, &["--apply", path], &[]);
+    let cli = &dev.cli();
+    let same = "topics: [{name: shop.Orders, partitions: 3, config: {retention.ms: 30d, cleanup.policy: 'compact,delete'}}]\n\
+                users: [{name: shop.billing, password_env: PASSWORD_SHOP_BILLING}]\n\
+                quotas: [{user: shop.billing, producer_byte_rate: 1MiB}]";
+    apply(cli, same, &["--dry-run"], 0);
+
+    cli.ok(&["topic", "create", "shop.legacy"]);
+    cli.ok(&["topic", "create", "shop.old"]);
+    assert_says(&cli.ok(&["apply", path, "--prune"]), &["delete topic shop.old", "made 1 change"]);
+
+    let paused = "{apiVersion: kafka.strimzi.io/v1, kind: KafkaUser, \
+                  metadata: {name: shop.a, annotations: {strimzi.io/pause-reconciliation: 'true'}}}";
+    assert_says(&apply(cli, &format!("prefixes: [shop.]\n---\n{paused}"), &["--prune"], 2), &["is skipped"]);
+    for rule in ["topic: shop.*.events", "topic: a, host: 192.0.2.0/24"] {
+        apply(cli, &format!("acls: [{{user: a, allow: read, {rule}}}]"), &["--check"], 2);
+    }
+}

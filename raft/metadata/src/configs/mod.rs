@@ -178,10 +178,15 @@ pub const UNKNOWN_KEY: &str = "unknown configuration key";
 
 pub(crate) fn unknown_key(key: &str, known: impl Iterator<Item = &'static str>) -> Rejection {
     // The distance is at least the difference of the lengths, and a long key would take long to compare.
-    let length = key.chars().count();
+    // By its letters alone, `retention.hours` is nearest to `retention.bytes`.
+    let compared = match key.rsplit_once('.') {
+        Some((stem, "seconds" | "minutes" | "hours" | "days")) => format!("{stem}.ms"),
+        _ => key.to_owned(),
+    };
+    let length = compared.chars().count();
     let nearest = known
         .filter(|name| name.len().abs_diff(length) <= length.max(6) / 2)
-        .map(|name| (strsim::osa_distance(key, name), name))
+        .map(|name| (strsim::osa_distance(&compared, name), name))
         .min()
         .filter(|(distance, _)| *distance <= length.max(6) / 2);
     let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));

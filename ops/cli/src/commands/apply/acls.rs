@@ -139,6 +139,14 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
     Ok(())
 }
 
+/// Checks all rules as those of a cluster that lacks them.
+pub fn check(rules: &BTreeMap<AccessRule, Location>) -> Result<(), Failure> {
+    for (rule, location) in rules {
+        check_names(rule).map_err(|rejection| location.rejected(rejection))?;
+    }
+    Ok(())
+}
+
 /// Makes a node's checks of a new rule. They depend on its names, and on whether it is for topics.
 fn check_names(rule: &AccessRule) -> Result<(), strandline_metadata::Rejection> {
     let is_for_topics = rule.resource == ResourceType::Topic;

@@ -1,16 +1,17 @@
-//! The content of a file, after all checks that need no cluster.
+//! The content of all files of a run, after all checks that need no cluster.
 
-use super::document::{Fields, Format, Location, Node, Value};
+use super::document::{Fields, Location, Node, Value};
+use super::files::{Document, Files};
+use super::foreign::gitops;
+use super::foreign::strimzi::{self, Resource};
 use super::{acls, cluster_settings, groups, quotas, schemas, topics, users};
 use crate::commands::schema::file;
 use crate::exit::Failure;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use strandline_client::AccessRule;
 
-/// Largest file.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 const SECTIONS: [&str; 10] = [
     "prefixes",
     "exempt_prefixes",
@@ -39,33 +40,91 @@ pub struct Declaration {
     pub(super) users: BTreeMap<String, users::DeclaredUser>,
     pub(super) acls: BTreeMap<AccessRule, Location>,
     pub(super) quotas: BTreeMap<String, quotas::DeclaredQuota>,
+    /// Topics that are neither changed nor pruned.
+    pub(super) unmanaged_topics: BTreeSet<String>,
+    /// A user whose resource is not applied, so that the files do not say which ACLs it should keep.
+    pub(super) unmanaged_user: Option<Location>,
+    /// Parts of the files that are skipped, or that hardly mean what they say.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Declaration {
-    /// Reads a file, or standard input for `-`, with the schemas and passwords that it names.
-    pub fn read(path: &Path) -> Result<Declaration, Failure> {
-        let text = if path == Path::new("-") {
-            file::text_up_to(std::io::stdin(), FILE_BYTES_MAX)
-        } else {
-            File::open(path).and_then(|input| file::text_up_to(input, FILE_BYTES_MAX))
+    /// Reads files and directories, or standard input for `-`, with the schemas and passwords that they name.
+    /// `strimzi_cluster` chooses among the Kafka clusters of Strimzi's resources.
+    pub fn read(paths: &[PathBuf], strimzi_cluster: Option<&str>) -> Result<Declaration, Failure> {
+        let name = match paths {
+            [first, _, _, _, ..] => format!("{} and {} other files", file::name(first), paths.len() - 1),
+            _ => paths.iter().map(|path| file::name(path)).collect::<Vec<_>>().join(", "),
         };
-        let text =
-            text.map_err(|error| Failure::usage(format_args!("cannot read {}: {error}", file::name(path))))?;
-        Declaration::parse(path, &text)
+        Declaration::of_files(name, Files::read(paths)?, strimzi_cluster)
     }
 
+    #[cfg(test)]
     pub(super) fn parse(path: &Path, text: &str) -> Result<Declaration, Failure> {
-        let mut declaration = Declaration { name: file::name(path), ..Declaration::default() };
-        let directory = path.parent().unwrap_or(path);
-        let format = Format::of_path(path).unwrap_or_else(|| Format::of_text(text));
-        for mut document in format.parse(&declaration.name, text)? {
-            // As in Compose, these keys only hold anchors.
-            if let Value::Table(members) = &mut document.value {
-                members.retain(|(key, _)| !key.starts_with("x-"));
+        let mut files = Files::default();
+        files.add_text(path, text)?;
+        Declaration::of_files(file::name(path), files, None)
+    }
+
+    fn of_files(name: String, files: Files, strimzi_cluster: Option<&str>) -> Result<Declaration, Failure> {
+        let mut declaration = Declaration { name, warnings: files.warnings, ..Declaration::default() };
+        let mut resources = Vec::new();
+        for Document { root, directory } in &files.documents {
+            if Resource::recognizes(root) {
+                Resource::collect(root, &mut resources)?;
+            } else if gitops::recognizes(root) {
+                declaration.add_document(&gitops::translate_document(root)?, directory)?;
+            } else {
+                declaration.add_document(root, directory)?;
             }
-            declaration.add(&Fields::of(&document, &SECTIONS)?, directory)?;
         }
+        let selected = strimzi::add(&resources, strimzi_cluster, &mut declaration)?;
+        // With `--prune`, the output of `kubectl get` in the wrong namespace would delete everything.
+        if selected == 0
+            && let Some(other) = files.documents.iter().find(|document| Resource::recognizes(&document.root))
+            && !declaration.has_objects()
+        {
+            return Err(other.root.location.mistake("the resources include no KafkaTopic and no KafkaUser"));
+        }
+        declaration.warn_of_doubtful_users();
         Ok(declaration)
+    }
+
+    fn has_objects(&self) -> bool {
+        let Declaration { topics, groups, subjects, users, acls, quotas, .. } = self;
+        topics.len() + groups.len() + subjects.len() + users.len() + acls.len() + quotas.len() > 0
+    }
+
+    /// Adds a document that has our sections. Its paths are relative to `directory`.
+    pub(super) fn add_document(&mut self, root: &Node, directory: &Path) -> Result<(), Failure> {
+        self.add(&Fields::of(root, &SECTIONS)?, directory)
+    }
+
+    /// Warns of names that are valid, but were hardly meant as the name of one user.
+    fn warn_of_doubtful_users(&mut self) {
+        let mut names: BTreeMap<&str, &Location> = BTreeMap::new();
+        for (rule, location) in &self.acls {
+            names.insert(rule.principal.strip_prefix("User:").unwrap_or(&rule.principal), location);
+        }
+        for quota in self.quotas.values() {
+            names.extend(quota.user().map(|name| (name, quota.as_ref())));
+        }
+        for (name, user) in &self.users {
+            names.insert(name, user.as_ref());
+        }
+        for (name, location) in names {
+            let reason = if name.starts_with('$') || name.contains("${") || name.contains("{{") {
+                "variables are not replaced"
+            } else if name.starts_with("Group:") {
+                "there are no groups of users"
+            } else if name.contains(',') && !name.contains('=') {
+                // The subject of a certificate has both signs.
+                "write an entry for each user"
+            } else {
+                continue;
+            };
+            self.warnings.push(format!("{location}: `{name}` is taken as the name of one user; {reason}"));
+        }
     }
 
     fn add(&mut self, sections: &Fields, directory: &Path) -> Result<(), Failure> {
@@ -88,15 +147,17 @@ impl Declaration {
     }
 }
 
-/// Adds an object. Fails if the file has declared its name before.
-pub fn declare<T>(
+/// Adds an object. Fails if its name was declared before, and names both lines.
+pub fn declare<T: AsRef<Location>>(
     objects: &mut BTreeMap<String, T>,
     name: &str,
     object: T,
     location: &Location,
 ) -> Result<(), Failure> {
     match objects.insert(name.to_owned(), object) {
-        Some(_) => Err(location.mistake(format_args!("`{name}` is declared twice"))),
+        Some(first) => {
+            Err(location.mistake(format_args!("`{name}` is declared twice, first at {}", first.as_ref())))
+        }
         None => Ok(()),
     }
 }

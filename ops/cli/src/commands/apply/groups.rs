@@ -44,6 +44,12 @@ impl DeclaredGroup {
     }
 }
 
+impl AsRef<Location> for DeclaredGroup {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 /// Adds the queues of a section.
 pub fn read_queues(section: &Node, groups: &mut BTreeMap<String, DeclaredGroup>) -> Result<(), Failure> {
     for fields in Fields::of_named(section, &["group", "topics", "config"])? {

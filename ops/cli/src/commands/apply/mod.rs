@@ -1,8 +1,8 @@
 //! `strandline apply`, which makes a cluster match a file, and [`export`], which writes such a file.
 //!
 //! ```text
-//! text ─▶ document ─▶ Declaration ─┬─▶ Plan ─▶ execute ─▶ a second Plan, which must be empty
-//!                     ClusterState ┘
+//! files ─▶ documents ─▶ Declaration ─┬─▶ Plan ─▶ execute ─▶ a second Plan, which must be empty
+//!                       ClusterState ┘
 //! ```
 //!
 //! Each kind of object has one module that reads, plans and exports it. Planning makes all checks and changes
@@ -14,11 +14,16 @@ mod declaration;
 mod document;
 mod execute;
 pub mod export;
+mod files;
+mod foreign;
 mod groups;
 mod hidden;
+mod notation;
 mod permissions;
 mod plan;
 mod quotas;
+#[cfg(test)]
+mod reading_tests;
 mod report;
 mod schemas;
 mod settings;
@@ -62,6 +67,8 @@ Examples:
     strandline apply shop.yaml --dry-run
     strandline apply shop.yaml
     strandline apply shop.yaml --prune --yes
+    strandline apply topics/ users.yaml
+    kubectl get kafkatopics,kafkausers,secrets -o yaml | strandline apply -
 
 A small file:
     prefixes: [shop.]
@@ -73,13 +80,18 @@ A small file:
       - { user: billing, topic: shop.orders, allow: [read] }
 
 The ending .toml, .yaml or .yml decides the language; otherwise the content does. JSON is read as YAML. The \
-file has at most 64 MiB. It and the files of schemas are UTF-8, or UTF-16 with a byte order mark. A \
+files have at most 64 MiB together. They and the files of schemas are UTF-8, or UTF-16 with a byte order mark. A \
 password's file is UTF-8 without that mark, and its last line end is no part of the password.
+
+A directory stands for its files with these endings or .json, also in subdirectories and behind links. Hidden \
+names and schemas are left out. If it has a kustomization.yaml, only the `resources` of that file are read. All \
+files count as one, so the `prefixes` of each apply to all. Strimzi's KafkaTopic and KafkaUser and the state \
+file of kafka-gitops are read too; a warning names what is skipped.
 
 Unknown and repeated keys are errors; client_id, client-id and clientId are the same key. A list of one \
 value needs no brackets. Objects with a name may also be a table, as in [topics.orders], or only names, as \
-in `topics: [a, b]`. YAML may have anchors, merge keys and several documents. Top-level keys that begin with \
-x- are ignored, so they can hold anchors. Variables in the text are not replaced.
+in `topics: [a, b]`. YAML may have anchors, merge keys and several documents. Keys that begin with x- are \
+ignored at the top and in an entry, so they can hold anchors and notes. Variables in the text are not replaced.
 
 --prune compares the prefixes with an object's name, a queue's group, an ACL's resource, and a quota's user \
 or else its client id. Only the prefix * covers ACLs of the cluster and default quotas. Dead-letter topics \
@@ -103,8 +115,12 @@ Without --yes, the objects that running applications use stay too:
 Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or a permission or --yes is missing, \
 and with 8 if --dry-run finds differences or may not compare everything.")]
 pub struct ApplyArgs {
-    /// The file, or - for standard input
-    file: PathBuf,
+    /// Files or directories, or - for standard input
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Of Strimzi's resources, apply only those with this label strimzi.io/cluster
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    strimzi_cluster: Option<String>,
     /// Only show the plan and the records that it would delete; exit with 8 unless the plan is empty
     #[arg(long)]
     dry_run: bool,
@@ -123,7 +139,7 @@ pub struct ApplyArgs {
 }
 
 pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let file = read_in_background(args.file).await?;
+    let file = read_in_background(args.files, args.strimzi_cluster).await?;
     let name = &file.name;
     if args.prune && file.prefixes.is_empty() {
         return Err(Failure::usage(format_args!("--prune needs `prefixes` in {name}; nothing was changed"))
@@ -131,8 +147,18 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
                 "list the beginnings of the names that the file owns, such as \"shop.\", or \"*\" for all",
             ));
     }
+    if args.prune
+        && let Some(location) = &file.unmanaged_user
+    {
+        return Err(location
+            .mistake("this KafkaUser is skipped, so --prune would delete its login and its ACLs")
+            .hint("resume its reconciliation or add its label strimzi.io/cluster, or leave out --prune"));
+    }
+    report::print_file_warnings(&file, out);
     if args.check {
-        return out.show(&json!({ "file": name, "valid": true }), || format!("{name} is valid"));
+        acls::check(&file.acls)?;
+        let document = json!({ "file": name, "valid": true, "warnings": file.warnings });
+        return out.show(&document, || format!("{name} is valid"));
     }
     let pruned = if args.prune { file.prefixes.clone() } else { Prefixes::default() };
     let options =
@@ -163,7 +189,9 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
         done.map(|()| format!("made {changes}: the cluster matches {name}"))
     };
     if out.json {
-        let _ = out.json_line(&report::json(&plan, &statuses, args.dry_run, outcome.is_ok()));
+        let mut document = report::json(&plan, &statuses, args.dry_run, outcome.is_ok());
+        document["warnings"] = json!([file.warnings.as_slice(), &plan.warnings].concat());
+        let _ = out.json_line(&document);
         return outcome.map(drop);
     }
     out.line(&outcome?)
@@ -171,6 +199,7 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
 
 /// Applies a file to the cluster of `strandline dev`. Deletes nothing.
 pub async fn at_start(file: &Declaration, client: ClientBuilder, out: Output) -> Result<(), Failure> {
+    report::print_file_warnings(file, out);
     let client = client.request_timeout(START_TIMEOUT).operation_timeout(START_TIMEOUT).build()?;
     // Partitions that were added since the last start cannot be removed, and must not prevent this one.
     let options = Options { allows_more_partitions: true, ..Options::default() };
@@ -183,10 +212,13 @@ pub async fn at_start(file: &Declaration, client: ClientBuilder, out: Output) ->
 }
 
 /// Reads in another thread, because a pipe may block forever and Ctrl-C must still end the command.
-async fn read_in_background(path: PathBuf) -> Result<Declaration, Failure> {
+async fn read_in_background(
+    paths: Vec<PathBuf>,
+    strimzi_cluster: Option<String>,
+) -> Result<Declaration, Failure> {
     let (sender, file) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
-        let _ = sender.send(Declaration::read(&path));
+        let _ = sender.send(Declaration::read(&paths, strimzi_cluster.as_deref()));
     });
     file.await.map_err(|error| Failure::new(Exit::Failure, error))?
 }

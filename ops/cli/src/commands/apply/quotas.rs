@@ -3,6 +3,7 @@
 use super::declaration::{Prefixes, declare};
 use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
+use super::notation;
 use super::plan::{Action, Change, Comparison, Plan};
 use super::settings::{self, Settings};
 use super::state::ClusterState;
@@ -21,6 +22,12 @@ pub struct DeclaredQuota {
     quota: Quota,
 }
 
+impl AsRef<Location> for DeclaredQuota {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 /// Adds the quotas of a section, under the descriptions of their users and client ids.
 pub fn read(section: &Node, quotas: &mut BTreeMap<String, DeclaredQuota>) -> Result<(), Failure> {
     for entry in section.items() {
@@ -33,7 +40,7 @@ pub fn read(section: &Node, quotas: &mut BTreeMap<String, DeclaredQuota>) -> Res
         };
         for key in RATES {
             if let Some(rate) = fields.get(key) {
-                quota.limits.insert(key.to_owned(), rate.parse(parse_rate)?);
+                quota.limits.insert(key.to_owned(), rate.parse(|text| notation::read(text, parse_rate))?);
             }
         }
         if quota.user.is_none() && quota.client_id.is_none() {
@@ -48,6 +55,16 @@ pub fn read(section: &Node, quotas: &mut BTreeMap<String, DeclaredQuota>) -> Res
         declare(quotas, &name, DeclaredQuota { location: location.clone(), quota }, location)?;
     }
     Ok(())
+}
+
+impl DeclaredQuota {
+    /// Returns the name of the user, if the quota has one.
+    pub fn user(&self) -> Option<&str> {
+        match &self.quota.user {
+            Some(QuotaName::Named(name)) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 fn read_name(fields: &Fields, key: &str) -> Result<Option<QuotaName>, Failure> {

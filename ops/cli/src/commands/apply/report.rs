@@ -1,5 +1,6 @@
 //! Prints a plan.
 
+use super::declaration::Declaration;
 use super::execute::Status;
 use super::plan::Plan;
 use crate::commands::preview;
@@ -29,6 +30,7 @@ pub fn json(plan: &Plan, statuses: &[Status], dry_run: bool, matches: bool) -> V
             "action": change.action.verb(),
             "kind": change.kind,
             "name": change.name,
+            "file": change.location.as_ref().map(|location| location.file()),
             "line": change.location.as_ref().map(|location| location.line),
             "details": change.details,
             "needs_yes": change.loses_records,
@@ -39,6 +41,13 @@ pub fn json(plan: &Plan, statuses: &[Status], dry_run: bool, matches: bool) -> V
     json!({
         "dry_run": dry_run, "matches": matches, "changes": changes, "warnings": plan.warnings, "obstacles": obstacles,
     })
+}
+
+/// Prints the warnings about the files to standard error.
+pub fn print_file_warnings(file: &Declaration, out: Output) {
+    for warning in &file.warnings {
+        out.remark(&format!("warning: {warning}"));
+    }
 }
 
 /// Prints the warnings to standard error.

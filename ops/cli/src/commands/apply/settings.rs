@@ -1,7 +1,7 @@
 //! The `config` of a topic or a group.
 
-use super::declaration::declare;
 use super::document::{Fields, Node, Value};
+use super::notation;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +45,11 @@ fn add_members(
             Value::Null => return Err(node.location.mistake(format_args!("`{key}` has no value"))),
             _ => node.text()?.to_owned(),
         };
-        let value = normalize(&key, &text).map_err(|error| node.location.mistake(error))?;
-        declare(settings, &key, value, &node.location)?;
+        let value = notation::read(&text, |text| normalize(&key, text));
+        let value = value.map_err(|error| node.location.mistake(error))?;
+        if settings.insert(key.clone(), value).is_some() {
+            return Err(node.location.mistake(format_args!("`{key}` is declared twice")));
+        }
     }
     Ok(())
 }

@@ -56,6 +56,12 @@ pub fn read(section: &Node, topics: &mut BTreeMap<String, DeclaredTopic>) -> Res
     Ok(())
 }
 
+impl AsRef<Location> for DeclaredTopic {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 /// Checks the name of a topic.
 pub fn parse_name(name: &str) -> Result<String, String> {
     check_topic_name(name).map_err(|why| format!("invalid topic name {name:?}: {why}"))?;
@@ -371,6 +377,9 @@ pub async fn prune(comparison: &Comparison<'_>, usage: &Usage, plan: &mut Plan) 
     let mut surplus = Vec::new();
     for name in cluster.topics.keys().filter(|name| options.pruned.cover(name)) {
         if file.topics.contains_key(name) || of_queues.contains(&name) || is_ingest_topic(name) {
+            continue;
+        }
+        if file.unmanaged_topics.contains(name) {
             continue;
         }
         if let Some(queue) = of_other_queues.get(&name) {

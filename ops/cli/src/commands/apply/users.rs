@@ -23,6 +23,12 @@ pub struct DeclaredUser {
     password: Password,
 }
 
+impl AsRef<Location> for DeclaredUser {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 enum Password {
     Known(String),
     /// The file names this variable, which is not set.
@@ -44,6 +50,22 @@ pub fn read(
         declare(users, name, user, &fields.location)?;
     }
     Ok(())
+}
+
+/// Adds a user whose password comes from another tool's file.
+pub fn add_with_password(
+    name: &str,
+    password: &str,
+    location: &Location,
+    users: &mut BTreeMap<String, DeclaredUser>,
+) -> Result<(), Failure> {
+    let user = DeclaredUser { location: location.clone(), password: single_line(password, location)? };
+    declare(users, name, user, location)
+}
+
+/// Returns the usual variable for a user's password, such as `PASSWORD_SHOP_BILLING`.
+pub fn password_variable(name: &str) -> String {
+    format!("PASSWORD_{}", name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_"))
 }
 
 fn read_password(fields: &Fields, directory: &Path) -> Result<Password, Failure> {
@@ -252,12 +274,12 @@ pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
     let mut variables = BTreeSet::new();
     let mut entries = Vec::new();
     for name in cluster.users.iter().filter(|name| selected.cover(name)) {
-        let stem = name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        let mut variable = format!("PASSWORD_{stem}");
+        let stem = password_variable(name);
+        let mut variable = stem.clone();
         let mut number = 1;
         while !variables.insert(variable.clone()) {
             number += 1;
-            variable = format!("PASSWORD_{stem}_{number}");
+            variable = format!("{stem}_{number}");
         }
         let mut entry = TableBuilder::default();
         entry.text("name", name);

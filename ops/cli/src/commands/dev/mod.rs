@@ -124,16 +124,16 @@ pub struct DevArgs {
     /// With --secure: also secure a cluster that has run without it; its clients then need the new settings
     #[arg(long, requires = "secure")]
     pub convert: bool,
-    /// Apply this file of `strandline apply` before the cluster is reported as ready
+    /// Apply this file or directory of `strandline apply` before the cluster is reported as ready; may be repeated
     #[arg(long, value_name = "FILE")]
-    pub apply: Option<PathBuf>,
+    pub apply: Vec<PathBuf>,
     /// Flags of `strandline serve`, passed to every node
     #[arg(last = true, value_name = "NODE FLAGS")]
     pub node_flags: Vec<String>,
 }
 
 pub fn run(args: DevArgs, _global: &crate::cli::Global, out: Output) -> Result<(), Failure> {
-    let declaration = args.apply.as_deref().map(Declaration::read).transpose()?;
+    let declaration = if args.apply.is_empty() { None } else { Some(Declaration::read(&args.apply, None)?) };
     // Single-threaded on purpose: the kernel kills a node when the thread that started it ends.
     let cluster = async { tokio::task::LocalSet::new().run_until(run_cluster(args, declaration, out)).await };
     super::run_on_threads(1, Box::pin(cluster))

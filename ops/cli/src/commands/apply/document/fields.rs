@@ -19,10 +19,36 @@ impl Fields {
     pub fn of(table: &Node, keys: &[&'static str]) -> Result<Fields, Failure> {
         let mut fields = Fields { location: table.location.clone(), members: BTreeMap::new() };
         for (written, node) in table.members()? {
+            // As in Compose, these keys hold anchors and the notes of other tools.
+            if written.starts_with("x-") {
+                continue;
+            }
             let key = find_key(written, keys).ok_or_else(|| unknown_key(written, node, keys))?;
             fields.insert(key, node.clone())?;
         }
         Ok(fields)
+    }
+
+    /// Reads a table of another tool, whose keys have one spelling. A member without a value counts as absent.
+    pub fn exactly(table: &Node, keys: &[&'static str]) -> Result<Fields, Failure> {
+        let mut fields = Fields { location: table.location.clone(), members: BTreeMap::new() };
+        for (written, node) in table.members()? {
+            let Some(key) = keys.iter().copied().find(|key| key == written) else {
+                return Err(unknown_key(written, node, keys));
+            };
+            if !matches!(node.value, Value::Null) {
+                fields.insert(key, node.clone())?;
+            }
+        }
+        Ok(fields)
+    }
+
+    /// Reads an optional member with [`Fields::exactly`]. If it is absent, the result is empty.
+    pub fn table(&self, key: &str, keys: &[&'static str]) -> Result<Fields, Failure> {
+        match self.get(key) {
+            Some(node) => Fields::exactly(node, keys),
+            None => Ok(Fields { location: self.location.clone(), members: BTreeMap::new() }),
+        }
     }
 
     /// Reads the objects of a section, whose names are under the first of `keys`. The section is a list of tables

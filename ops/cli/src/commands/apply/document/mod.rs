@@ -48,7 +48,7 @@ impl Format {
         let text = text.replace("\r\n", "\n");
         match self {
             Format::Toml => Ok(vec![read_toml::parse(file.into(), &text)?]),
-            Format::Yaml => read_yaml::parse(file.into(), &text),
+            Format::Yaml => read_yaml::parse(file.into(), &read_yaml::prepared(&text)),
         }
     }
 }
@@ -61,6 +61,11 @@ pub struct Location {
 }
 
 impl Location {
+    /// Returns the name of the file.
+    pub fn file(&self) -> &str {
+        &self.file
+    }
+
     /// Returns the failure for a mistake in this line.
     pub fn mistake(&self, message: impl Display) -> Failure {
         Failure::usage(message).context(self)
@@ -92,6 +97,12 @@ impl Location {
 fn is_pasted(character: char) -> bool {
     let is_special_space = character.is_whitespace() && !character.is_ascii();
     is_special_space || is_invisible(character) || "“”„‘’".contains(character)
+}
+
+impl AsRef<Location> for Location {
+    fn as_ref(&self) -> &Location {
+        self
+    }
 }
 
 impl Display for Location {
@@ -145,8 +156,8 @@ impl Node {
     /// Returns a boolean.
     pub fn flag(&self) -> Result<bool, Failure> {
         match self.text()?.to_ascii_lowercase().as_str() {
-            "true" | "yes" => Ok(true),
-            "false" | "no" => Ok(false),
+            "true" | "yes" | "on" => Ok(true),
+            "false" | "no" | "off" => Ok(false),
             other => Err(self.location.mistake(format_args!("`{other}` is neither true nor false"))),
         }
     }
@@ -157,6 +168,26 @@ impl Node {
             Value::Null => &[],
             Value::List(items) => items,
             _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// Returns the member with exactly this key, if this is a table and the member has a value.
+    pub fn member(&self, key: &str) -> Option<&Node> {
+        let Value::Table(members) = &self.value else { return None };
+        let (_, node) = members.iter().find(|(name, _)| name == key)?;
+        Some(node).filter(|node| !matches!(node.value, Value::Null))
+    }
+
+    /// Gives a line to the values that were built without one.
+    fn locate(&mut self, location: &Location) {
+        if self.location.line != 0 {
+            return;
+        }
+        self.location = location.clone();
+        match &mut self.value {
+            Value::Null | Value::Text(_) => {}
+            Value::List(items) => items.iter_mut().for_each(|item| item.locate(location)),
+            Value::Table(members) => members.iter_mut().for_each(|(_, member)| member.locate(location)),
         }
     }
 
@@ -174,7 +205,7 @@ impl Node {
     }
 }
 
-/// Builds a table for an export.
+/// Builds a table for an export or a translation.
 #[derive(Default)]
 pub struct TableBuilder(Vec<(String, Node)>);
 
@@ -203,6 +234,20 @@ impl TableBuilder {
         if !members.is_empty() {
             self.0.push((key.to_owned(), Value::Table(members).into()));
         }
+    }
+
+    /// Adds a value of a file, if there is one. It keeps its line.
+    pub fn copy(&mut self, key: &str, node: Option<&Node>) {
+        if let Some(node) = node {
+            self.0.push((key.to_owned(), node.clone()));
+        }
+    }
+
+    /// Returns the table. Its new values are reported at `location`.
+    pub fn build_at(self, location: &Location) -> Node {
+        let mut table = self.build();
+        table.locate(location);
+        table
     }
 
     /// Returns the table.

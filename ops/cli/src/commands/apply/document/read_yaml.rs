@@ -11,6 +11,34 @@ const DEPTH_MAX: usize = 32;
 /// Most memory for copies of anchored values. Aliases of aliases grow exponentially.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
+/// Rewrites what is valid but unknown to the parser. All lines keep their numbers.
+pub fn prepared(text: &str) -> String {
+    // Each document may begin with a byte order mark, and does in files that were joined on Windows.
+    let text = text.replace("\n\u{feff}", "\n");
+    without_surrogates(&text).unwrap_or(text)
+}
+
+/// Writes out the characters that JSON escapes as surrogate pairs. Returns `None` unless the text is JSON.
+fn without_surrogates(text: &str) -> Option<String> {
+    serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
+    let mut rewritten = String::new();
+    let mut rest = text;
+    while let Some(start) = rest.find('"') {
+        rewritten.push_str(&rest[..start]);
+        rest = &rest[start..];
+        let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+        let string = strings.next()?.ok()?;
+        let (literal, after) = rest.split_at(strings.byte_offset());
+        if string.chars().any(|character| character.len_utf16() == 2) {
+            rewritten.push_str(&serde_json::to_string(&string).ok()?);
+        } else {
+            rewritten.push_str(literal);
+        }
+        rest = after;
+    }
+    Some(rewritten + rest)
+}
+
 pub fn parse(file: Arc<str>, text: &str) -> Result<Vec<Node>, Failure> {
     let mut reader = Reader {
         text,

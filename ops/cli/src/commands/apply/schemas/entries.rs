@@ -34,6 +34,12 @@ pub struct DeclaredSubject {
     pub versions: Vec<DeclaredVersion>,
 }
 
+impl AsRef<Location> for DeclaredSubject {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 /// A schema that a subject must have.
 pub struct DeclaredVersion {
     pub location: Location,
