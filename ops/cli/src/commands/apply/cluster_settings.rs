@@ -23,6 +23,12 @@ pub struct DeclaredSetting {
     value: String,
 }
 
+impl AsRef<Location> for DeclaredSetting {
+    fn as_ref(&self) -> &Location {
+        &self.location
+    }
+}
+
 /// Adds the settings of a section.
 pub fn read(section: &Node, declared: &mut BTreeMap<String, DeclaredSetting>) -> Result<(), Failure> {
     let location = &section.location;

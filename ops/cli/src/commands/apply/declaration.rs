@@ -91,8 +91,17 @@ impl Declaration {
     }
 
     fn has_objects(&self) -> bool {
-        let Declaration { topics, groups, subjects, users, acls, quotas, .. } = self;
-        topics.len() + groups.len() + subjects.len() + users.len() + acls.len() + quotas.len() > 0
+        let Declaration { cluster_settings, topics, groups, subjects, users, acls, quotas, .. } = self;
+        let sizes = [
+            cluster_settings.len(),
+            topics.len(),
+            groups.len(),
+            subjects.len(),
+            users.len(),
+            acls.len(),
+            quotas.len(),
+        ];
+        sizes.iter().any(|size| *size > 0)
     }
 
     /// Adds a document that has our sections. Its paths are relative to `directory`.

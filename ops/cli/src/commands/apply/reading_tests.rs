@@ -100,6 +100,21 @@ fn a_duplicate_names_both_files() {
 }
 
 #[test]
+fn exempt_prefixes_and_the_clusters_settings_are_merged_too() {
+    let directory = directory_with(&[
+        ("a.yaml", "prefixes: ['*']\nexempt_prefixes: [a.]\ncluster_settings: {log.retention.ms: 1w}"),
+        ("b.yaml", "exempt_prefixes: [b.]\ncluster_settings: {log.retention.bytes: 1Gi}"),
+        ("gitops.yaml", "settings: {topics: {blacklist: {prefixed: [_confluent]}}}"),
+        ("again.txt", "cluster_settings: {log.retention.ms: 1d}"),
+    ]);
+    let file = read(&directory, &[""], None).unwrap();
+    assert_eq!(file.cluster_settings.len(), 2);
+    let covered = ["a.x", "b.x", "_confluent-x", "c.x"].map(|name| file.prefixes.cover(name));
+    assert_eq!(covered, [false, false, false, true]);
+    assert_refused(read(&directory, &["", "again.txt"], None), &["again.txt:1", "twice", "a.yaml:3"]);
+}
+
+#[test]
 fn a_kustomization_chooses_the_files_and_cannot_patch_them() {
     let directory = directory_with(&[
         ("base/kustomization.yaml", "resources: [a.yaml]"),
