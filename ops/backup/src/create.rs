@@ -72,6 +72,7 @@ async fn run(
     });
     let all: Vec<TopicPartition> = all.collect();
     let leaderless = leaderless(admin, &all).await?;
+    let uncopied = crate::links::uncopied(admin, &topics, &mut warnings).await;
     let led = all.iter().filter(|tp| !leaderless.contains(*tp)).cloned().collect();
     let mut ends = crate::ends::read(admin, led, patience, progress).await;
     let no_leader = Failure::new(Cause::Unreachable, "no replica with all records runs");
@@ -164,7 +165,12 @@ async fn run(
         }
         let copied = topic.partitions.iter().map(|p| {
             let tp = TopicPartition::new(topic.name.clone(), p.partition);
-            copied[&tp].clone()
+            let (mut partition, took) = copied[&tp].clone();
+            // Unlike a gap, this lack stays when a restore fills the gaps from the bucket.
+            if partition.missing.is_none() || partition.missing == partition.describe_gaps() {
+                partition.missing = uncopied.get(&tp).cloned().or(partition.missing);
+            }
+            (partition, took)
         });
         let (partitions, durations): (Vec<_>, Vec<_>) = copied.unzip();
         let longest = durations.into_iter().max().unwrap_or_default();

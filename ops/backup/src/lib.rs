@@ -18,6 +18,7 @@ mod fill;
 pub mod format;
 mod from_bucket;
 mod ingest;
+mod links;
 mod passwords;
 mod plan;
 mod queues;
@@ -36,6 +37,7 @@ pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};
 pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
 pub use ingest::{hold_unfinished_mirror, ingest_warnings, is_ingest_topic, refuse_unfinished_primary};
+pub use links::is_uncopied;
 pub use restore::{restore, restore_with_bucket};
 pub use targets::{Target, TargetState};
 

@@ -118,6 +118,16 @@ pub async fn create(
     if let Some((partition, why)) = report.manifest.missing().next() {
         out.remark(&format!("warning: {partition}: {why}"));
     }
+    if report.manifest.missing().all(|(_, why)| strandline_backup::is_uncopied(why)) {
+        let message = format!(
+            "the backup is incomplete, because a link has not finished copying {}: {}",
+            count(missing.len(), "partition"),
+            names(&missing)
+        );
+        return Err(Failure::new(Exit::Warning, message).hint(
+            "take another backup when `strandline mirror status` or `strandline migrate status` shows that it has caught up",
+        ));
+    }
     let message = format!(
         "the backup lacks the records of {}, which could not be read: {}",
         count(missing.len(), "partition"),
