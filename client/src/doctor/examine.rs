@@ -17,6 +17,8 @@ const CLOCK_MS: i64 = 5_000;
 const EXPIRES_SOON_MS: i64 = 14 * 86_400_000;
 /// Percentage of the limit of open files at which it is reported.
 const FILES_PERCENT: u64 = 80;
+/// The topic that exists while a restore of the ingest topics is unfinished.
+const RESTORE_MARKER: &str = "ingest.restoring";
 
 pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -37,7 +39,26 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     suspension(facts, &mut findings);
     clocks(facts, &mut findings);
     differences(facts, &mut findings);
+    unfinished_restore(facts, &mut findings);
     findings
+}
+
+fn unfinished_restore(facts: &Facts, findings: &mut Vec<Finding>) {
+    if facts.survey.topics.iter().any(|topic| &*topic.name == RESTORE_MARKER) {
+        add(
+            findings,
+            &RESTORE_UNFINISHED,
+            Vec::new(),
+            format!(
+                "a restore or a mirror has not completed the ingest topics, as the topic {RESTORE_MARKER} shows: \
+                 gateways refuse events and queries"
+            ),
+            format!(
+                "If no restore is running, restore the rest, or accept the topics as they are with \
+                 `strandline topic delete {RESTORE_MARKER}`"
+            ),
+        );
+    }
 }
 
 pub(super) fn add(

@@ -87,6 +87,7 @@ kinds! {
     UNREACHABLE: "addresses-unreachable", "Addresses unreachable", Warning;
     LISTENER_MISSING: "listener-missing", "Listener missing", Warning;
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
+    RESTORE_UNFINISHED: "restore-unfinished", "Restore unfinished", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;
     NODE_REPLACED: "node-replaced", "Node replaced", Notice;
