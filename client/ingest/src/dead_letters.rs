@@ -36,6 +36,11 @@ const MAX_MARKS: usize = 1_000_000;
 /// Records per poll.
 const RECORDS: usize = 1_000;
 
+/// Time for which the [`SentLetters`] are not read again. The broker recognises the copy of a letter for a day.
+const SENT_LETTERS_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Time for reading the [`SentLetters`], for which the processor waits.
+const SENT_LETTERS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A dead letter, possibly reported by several gateways.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundLetter {
@@ -72,6 +77,36 @@ pub struct Letters {
     done: BTreeSet<u64>,
     /// Keys of the redriven letters in `found`.
     redriven: BTreeSet<String>,
+    /// The [`failure_digest`] of each letter, also of those that are left out.
+    failures: BTreeSet<u64>,
+}
+
+/// The letters that the topic had a short time ago. It is read when an event fails.
+#[derive(Debug, Default)]
+pub(crate) struct SentLetters(tokio::sync::Mutex<Option<(Instant, BTreeSet<u64>)>>);
+
+impl SentLetters {
+    /// Whether the topic has a letter about the same failure. In doubt it has none, so that no letter is lost.
+    pub(crate) async fn contains(&self, client: &Client, letter: &DeadLetter) -> bool {
+        let mut known = self.0.lock().await;
+        if known.as_ref().is_none_or(|(read_at, _)| read_at.elapsed() > SENT_LETTERS_INTERVAL) {
+            let began = Instant::now();
+            let removals = Removals::default();
+            let read = read_without(client, &removals, Selection::default(), SENT_LETTERS_TIMEOUT);
+            let failures = match tokio::time::timeout(2 * SENT_LETTERS_TIMEOUT, read).await {
+                Ok(Ok(letters)) => letters.failures,
+                Ok(Err(error)) if error.is_access_denied() => BTreeSet::new(),
+                Ok(Err(_)) | Err(_) => return false,
+            };
+            *known = Some((began, failures));
+        }
+        known.as_ref().is_some_and(|(_, failures)| failures.contains(&failure_digest(letter)))
+    }
+}
+
+/// Short digest of a letter's key and of the position of the record that has failed.
+fn failure_digest(letter: &DeadLetter) -> u64 {
+    digest(&format!("{} {}", letter.key(), letter.origin))
 }
 
 /// Short digest of a key. Keys are digests themselves, apart from the number of redrives.
@@ -108,6 +143,9 @@ impl Letters {
     }
 
     fn add_letter(&mut self, key: &str, mut letter: DeadLetter, failed_ms: i64) {
+        if self.failures.len() < MAX_MARKS {
+            self.failures.insert(failure_digest(&letter));
+        }
         if let Some(found) = self.found.get_mut(key) {
             found.records += 1;
             return;

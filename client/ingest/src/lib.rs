@@ -37,6 +37,7 @@ pub mod record;
 pub mod removal;
 pub mod resubmit;
 mod schemas;
+mod staleness;
 pub mod store;
 mod stream;
 mod submit;

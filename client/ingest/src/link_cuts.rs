@@ -11,7 +11,7 @@ use strandline_client::links::LinkState;
 use strandline_client::{Error, OffsetSpec, TopicPartition};
 
 /// The remedy for a cut that a gateway cannot follow by itself.
-pub(crate) const REMEDY: &str = "stop this cluster's gateways and delete their stores, after you have read \
+const REMEDY: &str = "stop this cluster's gateways and delete their stores, after you have read \
                                  the manual's page operate/mirroring, schemas and ingested events";
 
 impl Ingest {
@@ -63,16 +63,8 @@ impl Ingest {
     }
 
     /// Says how a cut has left the store different from that of the other cluster, if that is known.
-    pub(crate) async fn cut_problem(&self, store: &dyn Store) -> Option<String> {
-        if self.counts_cut_events.load(Ordering::Relaxed) {
-            return Some(format!("the store still counts events that a link has cut; {REMEDY}"));
-        }
-        self.cluster_rules.last_known()?;
-        let mut unknown = store.finished_removals().await.ok()?;
-        for removal in self.cluster_rules.known_removals().all() {
-            unknown.remove(&removal.id);
-        }
-        (!unknown.is_empty() && self.topics.are_copies().await == Ok(true))
-            .then(|| format!("the store has carried out a removal that a link has cut; {REMEDY}"))
+    pub(crate) fn cut_problem(&self) -> Option<String> {
+        let counts_cut_events = self.counts_cut_events.load(Ordering::Relaxed);
+        counts_cut_events.then(|| format!("the store still counts events that a link has cut; {REMEDY}"))
     }
 }

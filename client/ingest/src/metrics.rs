@@ -2,7 +2,7 @@
 //! is bounded.
 
 use crate::archive::metrics as archive;
-use crate::pipeline::Ingest;
+use crate::pipeline::{Ingest, Stage};
 use crate::webhooks::metrics as webhooks;
 use strandline_metrics::{Labels, Metric, Page};
 
@@ -26,7 +26,7 @@ const STORE_WRITE: Metric = Metric::histogram(
 const STORE_UP: Metric = Metric::gauge(
     "strandline_ingest_store_up",
     &[],
-    "1 while the store is open and accepts writes; absent before the first event",
+    "1 while the store is open and accepts writes; absent before the first event, and while it waits for a restore or a link",
 );
 const ENQUEUE: Metric = Metric::histogram(
     "strandline_ingest_enqueue_duration_seconds",
@@ -70,7 +70,8 @@ pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
     page.add(&DEAD_LETTERS, &[], counts.dead_letters.get());
     page.add(&STORE_ERRORS, &[], counts.store_errors.get());
     page.add(&STORE_WRITE, &[], counts.store_write.reading());
-    if let Some(up) = ingest.store_is_up() {
+    let is_waiting = matches!(ingest.stage(), Stage::Waiting(_));
+    if let Some(up) = ingest.store_is_up().filter(|_| !is_waiting) {
         page.add(&STORE_UP, &[], up);
     }
     page.add(&STREAMS, &[], ingest.streams.count());

@@ -8,16 +8,19 @@
 //!                                             └── Waiting (for a copy to fill the topics)
 //! ```
 //!
+//! A store that is [stale](super::staleness) goes back to Opening.
+//!
 //! A private store receives all partitions, a shared one those that the consumer group assigns to this
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
-use super::archive::{Archive, LEDGER, rebuild};
-use super::cluster_rules::{Follower, RULES};
+use super::archive::{Archive, rebuild};
+use super::cluster_rules::Follower;
 use super::config::{IngestConfig, StoreLocation};
 use super::copies::first_pass::FirstPass;
-use super::copies::order::Dependency;
+use super::copies::ledger::LedgerWait;
 use super::copies::{self, restore};
+use super::dead_letters::SentLetters;
 use super::local_topics::LocalTopics;
 use super::normalise::RulesVersion;
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
@@ -38,7 +41,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_client::backoff::Backoff;
 use strandline_client::{AutoOffsetReset, Client, Consumer, Error, ErrorCode, Producer, TopicPartition};
@@ -64,7 +67,7 @@ pub(super) enum Stage {
     Idle,
     /// A restore or a link has not completed the topics. The text says what is missing, and what to do.
     Waiting(String),
-    /// Opening the store failed with this error, and is being retried.
+    /// The store cannot be opened for this reason, and that is being retried.
     Opening(String),
     /// The store is open.
     Open(Arc<dyn Store>),
@@ -89,10 +92,13 @@ pub(super) struct Ingest {
     pub(super) is_rewound: AtomicBool,
     /// Whether the store could not drop all events that a link has cut.
     pub(super) counts_cut_events: AtomicBool,
+    /// Whether the store was found stale, and has not been emptied since.
+    pub(super) is_stale: AtomicBool,
     /// Why the reader has been waiting for a link.
     pub(super) link_delay: Mutex<Option<String>>,
     /// Time at which the store was last opened.
     pub(super) opened_at: Mutex<Instant>,
+    sent_letters: SentLetters,
     location: StoreLocation,
     local_topics: LocalTopics,
     stage: Mutex<Stage>,
@@ -107,6 +113,10 @@ impl fmt::Debug for Ingest {
 
 #[async_trait]
 impl DeadLetters for Ingest {
+    async fn has(&self, letter: &DeadLetter) -> bool {
+        self.sent_letters.contains(&self.client, letter).await
+    }
+
     async fn send(&self, letter: &DeadLetter) -> Result<(), String> {
         let version = self.topics.version().await.map_err(|error| error.to_string())?;
         let sent = async { self.producer()?.send_and_wait(letter.record(version)).await };
@@ -144,6 +154,8 @@ impl Ingest {
             marks: Marks::default(),
             is_rewound: AtomicBool::new(false),
             counts_cut_events: AtomicBool::new(false),
+            is_stale: AtomicBool::new(false),
+            sent_letters: SentLetters::default(),
             link_delay: Mutex::default(),
             opened_at: Mutex::new(Instant::now()),
             location,
@@ -313,6 +325,12 @@ impl Ingest {
         *stage = Stage::Waiting(why);
     }
 
+    /// Refuses queries until the store has been emptied, or is found to be right again.
+    pub(super) fn close_stale_store(&self, why: String) {
+        self.is_stale.store(true, Ordering::Relaxed);
+        *self.stage.lock() = Stage::Opening(why);
+    }
+
     /// Finds the topics and opens the store.
     async fn prepare(&self) -> Result<(Topics, Arc<dyn Store>), String> {
         let topics = self.find_topics().await?;
@@ -337,6 +355,10 @@ impl Ingest {
             Stage::Open(store) => store,
             _ => self.open_store().await.map_err(|error| error.to_string())?,
         };
+        // An open store is compared while it is read.
+        if !matches!(self.stage(), Stage::Open(_)) {
+            self.clear_if_stale(&*store, topics).await?;
+        }
         let offsets = store.offsets().await.map_err(|error| error.to_string())?;
         // A store that has read these topics has waited before, and opens also while the primary is down.
         let are_new = !topics.partitions().any(|(_, source)| offsets.contains_key(&source));
@@ -402,9 +424,8 @@ impl Ingest {
             processor,
             next: BTreeMap::new(),
             membership: None,
-            rules: Dependency::on(RULES),
-            ledger: Dependency::on(LEDGER),
-            store,
+            ledger: LedgerWait::default(),
+            store: store.clone(),
             began: Instant::now(),
             sources,
             consumer,
@@ -416,6 +437,7 @@ impl Ingest {
                 self.close_store(restore::UNFINISHED.to_owned());
                 Ok(())
             }
+            () = self.until_stale(&*store, topics) => Ok(()),
             ended = reader.run(topics.shape()) => ended,
         };
         if tokio::time::timeout(LEAVE_TIMEOUT, reader.consumer.close()).await.is_err() {

@@ -235,15 +235,10 @@ pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Optio
         redriven,
         undated,
         upload: upload_in(&record.headers),
+        rules: None,
         verdict,
         original: Some(without_nul(original)),
     })
-}
-
-/// Whether [`read_with`] needs rules for this record.
-pub(super) fn needs_rules(record: &ConsumerRecord) -> bool {
-    let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-    &*record.topic != REJECTED && own(&value).is_none()
 }
 
 /// Normalises the `value` of a record that another program wrote. `is_damaged` is true if it was not UTF-8.

@@ -27,6 +27,7 @@ pub const CASES: &[Case] = &[
     ("events that are taken back leave no trace in any figure", |place| Box::pin(removal::taken_back(place))),
     ("a removal spares later records, whenever it is learnt", |place| Box::pin(removal::order(place))),
     ("a minute with expired events is read again", |place| Box::pin(removal::expired(place))),
+    ("a store knows its rules, and is emptied once", |place| Box::pin(input(place))),
     ("tenants share nothing", |place| Box::pin(retention::tenants(place))),
     ("expired events stay counted, and can be restored", |place| Box::pin(retention::expired(place))),
     ("events expire in bounded steps", |place| Box::pin(retention::expiry_in_steps(place))),
@@ -59,6 +60,43 @@ pub async fn counts_once(place: &Location) {
         .unwrap()[&id];
     assert_eq!((row.topic.as_str(), row.partition, row.offset), ("ingest.events", 3, 14));
     assert_eq!((row.time_ms, row.received_ms, row.status), (7, 1014, Status::Processed));
+}
+
+async fn input(place: &Location) {
+    let store = place.open().await;
+    let new = store.input().await.unwrap();
+    let rules = |revision: u8| AppliedRules { revision: revision.into(), digest: [revision; 16] };
+    let raw = |offset, revision| Write {
+        rules: Some(rules(revision)),
+        ..write(offset, event("a", "m", "1", offset))
+    };
+    let first = batch(0, 0, 3, vec![write(0, event("a", "m", "1", 0)), raw(1, 1), raw(2, 1)]);
+    store.apply(first.clone()).await.unwrap();
+    // The store skips the first record, so its rules do not count.
+    store.apply(batch(0, 2, 6, vec![raw(2, 9), raw(3, 1), raw(4, 2), raw(5, 2)])).await.unwrap();
+    let reading = |revision, first_offset: i64, last_offset: i64| Reading {
+        source: source(0),
+        rules: rules(revision),
+        first_offset,
+        first_ms: 1000 + first_offset,
+        last_offset,
+        newest_ms: 1000 + last_offset,
+    };
+    let filled = store.input().await.unwrap();
+    assert_eq!(filled.readings, [reading(1, 1, 3), reading(2, 4, 5)]);
+    assert_ne!(filled.digest(), new.digest());
+    let find = |wanted: i64| store.find_record(Arc::new(move |_, offset, _| offset == wanted));
+    assert_eq!((find(4).await.unwrap(), find(6).await.unwrap()), (Some((source(0), 4)), None));
+    store.rewind(source(0), 3).await.unwrap();
+    assert_eq!(store.input().await.unwrap().readings, [Reading { last_offset: 2, ..reading(1, 1, 3) }]);
+
+    store.merge(Default::default()).await.unwrap();
+    assert!(store.clear(filled.generation).await.unwrap());
+    assert_eq!(Input { generation: new.generation, ..store.input().await.unwrap() }, new);
+    assert_eq!((all(&store).await, store.totals().await.unwrap()), (Bucket::default(), Totals::default()));
+    store.apply(first).await.unwrap();
+    assert!(!store.clear(filled.generation).await.unwrap(), "a second gateway has seen the same input");
+    assert_eq!(all(&store).await.count, 3);
 }
 
 /// Its time is that of its first arrival.

@@ -24,6 +24,7 @@ pub fn write(offset: i64, event: Event) -> Write {
         redriven: false,
         upload: None,
         undated: false,
+        rules: None,
         verdict: Verdict::Processed(event),
         original: None,
     }

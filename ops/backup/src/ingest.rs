@@ -169,10 +169,6 @@ impl IngestHold {
         let is_repeated = existing.contains(MARKER);
         if restored.contains(&EVENTS) || (is_repeated && existing.contains(EVENTS)) {
             self.required.extend(ESSENTIAL);
-        } else if restored.contains(&RULES) && existing.contains(EVENTS) {
-            warnings.push(format!(
-                "a store that has read {EVENTS} without these rules keeps its sums; rebuild the ingest stores"
-            ));
         }
         if is_repeated {
             self.required.extend(TOPICS.into_iter().filter(|name| existing.contains(*name)));

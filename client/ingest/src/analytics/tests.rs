@@ -36,6 +36,7 @@ impl Fixture {
                 redriven: false,
                 upload: None,
                 undated: false,
+                rules: None,
                 verdict: Verdict::Processed(Event {
                     client: client.into(),
                     metric: "m".into(),

@@ -5,13 +5,14 @@
 
 use super::catalog::Catalog;
 use super::copy::{Log, SLICE, writes_of};
-use super::{Archive, ArchiveError};
+use super::{Archive, ArchiveError, Chunk};
 use crate::pipeline::Ingest;
 use crate::processor::{DeadLetterData, Processor, Work};
 use crate::progress::Progress;
-use crate::store::{Batch, Source, Store};
+use crate::store::{Batch, Input, Source, Store};
 use crate::topics::Topics;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{ErrorCode, OffsetSpec, TopicPartition};
 
@@ -119,6 +120,75 @@ async fn log_starts(ingest: &Ingest, sources: BTreeMap<TopicPartition, Source>) 
     let listed = tokio::time::timeout(STARTS_TIMEOUT, ingest.client.admin().list_offsets(wanted)).await;
     let Ok(Ok(listed)) = listed else { return BTreeMap::new() };
     listed.iter().filter_map(|(partition, listed)| Some((*sources.get(partition)?, listed.offset?))).collect()
+}
+
+/// The records of one source that can be read again.
+struct Remains {
+    /// The log start offset; `i64::MAX` if the topic was deleted.
+    log_start: i64,
+    /// The chunks of the source, by offset.
+    chunks: Vec<Arc<Chunk>>,
+    /// The chunks of this partition in each other topic of the same name, of which the source may be a copy.
+    originals: Vec<Vec<Arc<Chunk>>>,
+}
+
+impl Remains {
+    fn has(&self, offset: i64, timestamp_ms: i64) -> bool {
+        let is_original = |chunk: &Arc<Chunk>| timestamp_ms <= chunk.newest_ms;
+        offset >= self.log_start
+            || chunk_with(&self.chunks, offset).is_some()
+            || self.originals.iter().any(|chunks| chunk_with(chunks, offset).is_some_and(is_original))
+    }
+}
+
+fn chunk_with(chunks: &[Arc<Chunk>], offset: i64) -> Option<&Arc<Chunk>> {
+    let chunk = chunks.get(chunks.partition_point(|chunk| chunk.span.next <= offset))?;
+    (chunk.span.start <= offset).then_some(chunk)
+}
+
+/// Returns a record that the store has counted, and that is neither in the log nor in the archive.
+///
+/// # Errors
+/// If that cannot be found out, or a file that a new store needs is missing or damaged.
+pub(crate) async fn find_lost_record(
+    ingest: &Ingest,
+    store: &dyn Store,
+    input: &Input,
+    topics: &Topics,
+) -> Result<Option<(Source, i64)>, ArchiveError> {
+    let current: BTreeMap<TopicPartition, Source> = topics.partitions().collect();
+    let starts = log_starts(ingest, current.clone()).await;
+    if starts.len() < current.len() {
+        return Err(ArchiveError::Unavailable("the leader of an ingest partition does not respond".into()));
+    }
+    read_ledger(ingest, true).await?;
+    let archive = &ingest.archive;
+    let log_start = |source: &Source| starts.get(source).copied().unwrap_or(i64::MAX);
+    let chunks_of = |source: &Source| {
+        archive.ledger.with(|catalog| catalog.sources.get(source).cloned().unwrap_or_default())
+    };
+    let mut incomplete = BTreeMap::new();
+    for (source, (topic, _)) in input.sources.iter().filter(|(source, _)| log_start(source) > 0) {
+        let mut namesakes = archive.ledger.with(|catalog| catalog.namesakes(topic, source.partition));
+        namesakes.remove(source);
+        let originals = namesakes.iter().map(chunks_of).collect();
+        incomplete
+            .insert(*source, Remains { log_start: log_start(source), chunks: chunks_of(source), originals });
+    }
+    if !incomplete.is_empty() {
+        let is_lost = move |source: Source, offset: i64, timestamp_ms: i64| {
+            incomplete.get(&source).is_some_and(|remains| !remains.has(offset, timestamp_ms))
+        };
+        if let Some(lost) = store.find_record(Arc::new(is_lost)).await? {
+            return Ok(Some(lost));
+        }
+    }
+    let mut needed = archive.ledger.with(|catalog| catalog.chunks.clone());
+    needed.retain(|chunk| chunk.span.from < log_start(&chunk.span.source()));
+    for chunk in needed {
+        archive.files().await?.verify(&chunk).await?;
+    }
+    Ok(None)
 }
 
 /// Whether some offsets of a batch have no record.

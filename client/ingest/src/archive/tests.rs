@@ -61,6 +61,7 @@ fn sample(offset: i64) -> (ConsumerRecord, Write) {
         redriven: false,
         upload: None,
         undated: false,
+        rules: None,
         verdict,
         original: Some(original),
     };

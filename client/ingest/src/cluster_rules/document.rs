@@ -7,6 +7,8 @@ use crate::schemas::SchemaRule;
 use crate::tenant::TenantRules;
 use crate::webhooks::WebhookRule;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 
 /// Maximum size of a document as JSON, in bytes.
 pub(super) const MAX_DOCUMENT_BYTES: usize = 256 << 10;
@@ -55,6 +57,22 @@ impl ClusterRules {
 
     pub(super) fn to_json(&self) -> serde_json::Value {
         serde_json::to_value(self).expect("all keys are strings")
+    }
+
+    /// A digest of the keys that decide how a record is read. Stores keep it, so it must be the same in every release:
+    /// keys with their default are left out, and a new key changes nothing.
+    pub(super) fn reading_digest(&self) -> [u8; 16] {
+        let json = self.to_json();
+        let defaults = ClusterRules::default().to_json();
+        let mut keys = BTreeMap::new();
+        for (key, value) in json["rules"].as_object().into_iter().flatten() {
+            if defaults["rules"].get(key) != Some(value) {
+                keys.insert(key, value);
+            }
+        }
+        let text = serde_json::to_vec(&(keys, &self.tenants.field)).expect("all keys are strings");
+        let digest = Sha256::digest(text);
+        std::array::from_fn(|at| digest[at])
     }
 
     /// Checks that the document may be a revision. The error is as that of [`compile`](Self::compile).

@@ -12,6 +12,8 @@
 //! other at every restart. A failed import is retried every 5 s. Meanwhile the gateway uses the cluster's rules, or
 //! its file if there are none.
 //!
+//! During a restore, the gateway uses the revisions that are there, and writes nothing to the topic.
+//!
 //! A majority of the voters must confirm once that the topic does not exist. After that, the gateway asks one node
 //! every 250 ms, so it may find the first revision late if that node is cut off. A gateway inside a node looks in the
 //! node's memory, and sends a request only every 5 s.
@@ -22,7 +24,6 @@ use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, parti
 use super::{ClusterRules, CompiledRevision, stamp};
 use crate::config::IngestConfig;
 use crate::copies::restore::{RestoreMarker, UNFINISHED};
-use crate::link_cuts::REMEDY;
 use crate::local_topics::LocalTopics;
 use crate::removal::{Removal, Removals};
 use parking_lot::Mutex;
@@ -103,6 +104,8 @@ pub(crate) struct Follower {
     defaults: Arc<CompiledRevision>,
     current: watch::Sender<Arc<CompiledRevision>>,
     removals: watch::Sender<Arc<Removals>>,
+    /// Announces each change of the records that count.
+    changes: watch::Sender<()>,
     compiled: Mutex<VecDeque<(Revision, Arc<CompiledRevision>)>>,
     outcome: Mutex<Outcome>,
     reader: tokio::sync::Mutex<Reader>,
@@ -123,6 +126,7 @@ impl Follower {
             local,
             compiled: Mutex::default(),
             removals: watch::Sender::default(),
+            changes: watch::Sender::default(),
             outcome: Mutex::default(),
             reader: tokio::sync::Mutex::new(Reader {
                 topic: RulesTopic::new(client.clone()),
@@ -138,6 +142,7 @@ impl Follower {
         // The newest revision, if it had no start at the last sync.
         let mut open = None;
         loop {
+            let _ = timeout(POLL, self.reader.lock().await.topic.forget_if_replaced()).await;
             let synced = self.sync().await;
             if let Ok(history) = &synced {
                 let was_open = std::mem::replace(&mut open, history.is_open().then(|| history.newest()));
@@ -185,6 +190,42 @@ impl Follower {
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<CompiledRevision>> {
         self.current.subscribe()
+    }
+
+    /// Announces each change of the revisions, their starts and the removals.
+    pub(crate) fn watch_history(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// The history as of the last sync.
+    pub(crate) fn known_history(&self) -> Arc<History> {
+        self.outcome.lock().history.clone()
+    }
+
+    /// Whether the gateway's user may read the topic, as of the last sync.
+    pub(crate) fn may_read(&self) -> bool {
+        self.outcome.lock().denied.is_none()
+    }
+
+    /// The history as of now, on which a store may be emptied. `None` if it is unknown or may be partial.
+    pub(crate) async fn confirmed_history(&self) -> Option<Arc<History>> {
+        // This writes back what the topic has lost, and fails if that is impossible.
+        let history = self.sync().await.ok().filter(|_| self.may_read())?;
+        let confirm = async {
+            // One node may not know the topic yet.
+            let has_missed_topic = history.is_empty() && self.topic_has_records().await?;
+            let is_restoring = self.restore_marker.exists().await?;
+            Ok::<_, RulesError>(!has_missed_topic && !is_restoring)
+        };
+        let is_confirmed = matches!(timeout(SYNC_TIMEOUT, confirm).await, Ok(Ok(true)));
+        is_confirmed.then_some(history)
+    }
+
+    /// Whether any record counts. A majority confirms it if the topic is missing.
+    async fn topic_has_records(&self) -> Result<bool, RulesError> {
+        let mut topic = RulesTopic::new(self.client.clone());
+        topic.catch_up().await?;
+        Ok(!topic.history().is_empty())
     }
 
     /// The state as of the last sync.
@@ -266,6 +307,9 @@ impl Follower {
             return Ok(history);
         }
         let complete = async {
+            if self.restore_marker.exists().await? {
+                return Err(RulesError::Unavailable(UNFINISHED.to_owned()));
+            }
             let mut topic = self.reader.lock().await.topic.clone();
             topic.complete().await?;
             // Revisions that are open now were made after this call began, so they start after the caller's records.
@@ -347,7 +391,6 @@ impl Follower {
                  tenants; allow it: strandline acl add --user GATEWAY --topic {RULES} --allow read,write,create"
             )),
             None => {
-                self.refuse_during_restore(reader.topic.history(), &before).await?;
                 self.recover(reader, &before).await?;
                 self.import(reader).await;
                 None
@@ -358,10 +401,8 @@ impl Follower {
             true => self.current.borrow().clone(),
             false => self.compile(&history, history.newest()).await?,
         };
-        // Without the topic, each sync has a new and empty history.
-        if history.removals().all().next().is_some()
-            && !Arc::ptr_eq(&self.removals.borrow(), history.removals())
-        {
+        let has_changed = !before.missing_from(&history).is_some_and(|added| added.is_empty());
+        if has_changed && !Arc::ptr_eq(&self.removals.borrow(), history.removals()) {
             self.removals.send_replace(history.removals().clone());
         }
         let warning = warning.or_else(|| self.warning_about_file(reader, &in_force));
@@ -380,20 +421,10 @@ impl Follower {
             warning,
             denied: denied.map(RulesError::Cluster),
         };
+        if has_changed {
+            self.changes.send_replace(());
+        }
         Ok(history)
-    }
-
-    /// Fails if a restore is changing the topic. Its revisions may be incomplete, and a gateway that knew them would
-    /// write them back when the operator deletes the topic to repeat the restore.
-    async fn refuse_during_restore(&self, found: &History, before: &History) -> Result<(), RulesError> {
-        let is_unchanged = before.missing_from(found).is_some_and(|added| added.is_empty());
-        if is_unchanged || !self.restore_marker.exists().await? {
-            return Ok(());
-        }
-        if let Some(until) = &mut self.outcome.lock().valid_until {
-            *until = Instant::now();
-        }
-        Err(RulesError::Unavailable(UNFINISHED.to_owned()))
     }
 
     /// Ends the lease at once, because the published revision is known to be wrong.
@@ -410,13 +441,16 @@ impl Follower {
     /// Writes back the revisions that the topic has lost. Fails if it has lost all, and this gateway never knew them.
     async fn recover(&self, reader: &mut Reader, before: &History) -> Result<(), RulesError> {
         if let Some(lost) = reader.topic.history().missing_from(before).filter(|lost| !lost.is_empty()) {
+            // The operator deletes the topic to repeat a restore.
+            if self.restore_marker.exists().await? {
+                return Ok(());
+            }
             tracing::warn!("the topic {RULES} was deleted or has lost records; writing the revisions back");
-            reader.topic.write_back(lost).await.map_err(|error| match error {
-                RulesError::Cluster(error) if error.is_copied_topic() => self.stop(RulesError::Unavailable(
-                    format!("a link has cut rules or removals that this gateway has applied; {REMEDY}"),
-                )),
-                error => error,
-            })?;
+            match reader.topic.write_back(lost).await {
+                // A link has cut the records, and the primary's rules apply.
+                Err(RulesError::Cluster(error)) if error.is_copied_topic() => return Ok(()),
+                written => written?,
+            }
         }
         if reader.topic.history().newest() > 0 {
             return Ok(());
@@ -425,6 +459,9 @@ impl Follower {
             reader.has_stamps = Some(stamp::is_found(&self.client).await);
         }
         if before.newest() == 0 && reader.has_stamps == Some(false) && !reader.topic.is_cut() {
+            return Ok(());
+        }
+        if self.restore_marker.exists().await? {
             return Ok(());
         }
         // The file may be older than the lost rules, and must not replace those that an operator sets now.

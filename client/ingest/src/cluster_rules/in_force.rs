@@ -6,7 +6,7 @@ use crate::normalise::{Rules, RulesVersion};
 use crate::pipeline::Ingest;
 use crate::record;
 use crate::schemas::SchemaChecks;
-use crate::store::{Source, Write};
+use crate::store::{AppliedRules, Source, Write};
 use crate::topics::TopicsError;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -19,6 +19,8 @@ pub(crate) struct CompiledRevision {
     pub(crate) revision: u64,
     pub(crate) document: ClusterRules,
     pub(crate) schema_checks: SchemaChecks,
+    /// The rules as a store notes them.
+    applied: AppliedRules,
     /// The rules for normalising, in every version.
     compiled: [Rules; RulesVersion::ALL.len()],
 }
@@ -28,7 +30,8 @@ impl CompiledRevision {
     pub(crate) fn new(revision: u64, document: ClusterRules, client: &Client) -> Result<Arc<Self>, String> {
         let compiled = document.compile()?;
         let schema_checks = SchemaChecks::new(&document.schemas, client)?;
-        Ok(Arc::new(CompiledRevision { revision, document, schema_checks, compiled }))
+        let applied = AppliedRules { revision, digest: document.reading_digest() };
+        Ok(Arc::new(CompiledRevision { revision, document, schema_checks, applied, compiled }))
     }
 
     /// The rules for normalising, in this version.
@@ -112,7 +115,9 @@ impl Ingest {
                 Some(last) => last,
                 None => self.cluster_rules.compile(&history, number).await?,
             };
-            writes.push(record::read(record, in_force.rules_of(version)));
+            // A gateway that cannot know the cluster's rules would make the others rebuild a shared store without end.
+            let rules = self.cluster_rules.may_read().then_some(in_force.applied);
+            writes.push(Write { rules, ..record::read(record, in_force.rules_of(version)) });
             (settled, last) = (Some((history, version)), Some(in_force));
         }
         Ok(writes)

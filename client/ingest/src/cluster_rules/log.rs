@@ -27,10 +27,10 @@ use super::ClusterRules;
 use super::document::FileRules;
 use crate::copies::existed_at;
 use crate::removal::{Removal, Removals};
-use crate::store::Source;
+use crate::store::{Reading, Source};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The format of records that every release with this topic reads, or may skip.
 const FORMAT: u64 = 1;
@@ -42,6 +42,9 @@ const MAX_REMOVAL_BYTES: usize = 256 << 20;
 pub(super) const MAX_HISTORY_BYTES: usize = 128 << 20;
 /// Maximum size of an author and of a comment, in bytes.
 pub(super) const MAX_TEXT_BYTES: usize = 1024;
+
+/// The digest of the rules for records from before the first revision.
+static DEFAULT_DIGEST: LazyLock<[u8; 16]> = LazyLock::new(|| ClusterRules::default().reading_digest());
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -138,6 +141,8 @@ pub struct Revision {
     pub is_import: bool,
     /// The record, which takes less memory than the document.
     pub(super) record: Bytes,
+    /// See [`ClusterRules::reading_digest`].
+    reading_digest: [u8; 16],
 }
 
 impl Revision {
@@ -217,8 +222,9 @@ impl History {
         let record = Bytes::copy_from_slice(record);
         self.bytes += record.len();
         self.records.push(record.clone());
+        let reading_digest = new.document.reading_digest();
         let Announcement { number, author, comment, time_ms, .. } = new;
-        self.revisions.push(Revision { number, author, comment, time_ms, is_import, record });
+        self.revisions.push(Revision { number, author, comment, time_ms, is_import, record, reading_digest });
     }
 
     fn add_start(&mut self, start: Start, record: &[u8]) {
@@ -245,6 +251,11 @@ impl History {
     /// The removals of events.
     pub(crate) fn removals(&self) -> &Arc<Removals> {
         &self.removals
+    }
+
+    /// Whether no record counts.
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
     }
 
     /// Number of the newest revision; 0 if there is none.
@@ -276,6 +287,27 @@ impl History {
     pub(super) fn revision_at(&self, source: Source, offset: i64, timestamp_ms: i64) -> u64 {
         let found = self.starts.iter().rposition(|start| !start.is_after(source, offset, timestamp_ms));
         found.map_or(0, |index| index as u64 + 1)
+    }
+
+    /// Whether this history gives some records of a reading other rules than they were read with. It is false for every
+    /// reading that was made with this history. `is_current` says whether the topic of the records still exists.
+    pub(crate) fn contradicts(&self, reading: &Reading, is_current: bool) -> bool {
+        if self.revisions.is_empty() && reading.rules.revision == 0 {
+            // Each gateway has used its own file.
+            return false;
+        }
+        // The revision grows with both the offset and the timestamp.
+        let first = self.revision_at(reading.source, reading.first_offset, reading.first_ms);
+        let last = self.revision_at(reading.source, reading.last_offset, reading.newest_ms);
+        (first..=last).any(|number| match self.get(number) {
+            Some(revision) => {
+                // The offsets of a later topic say nothing about the records of a deleted one.
+                let applies =
+                    is_current || self.starts[number as usize - 1].topic_id == reading.source.topic_id;
+                applies && revision.reading_digest != reading.rules.digest
+            }
+            None => is_current && *DEFAULT_DIGEST != reading.rules.digest,
+        })
     }
 
     pub(super) fn has_room(&self, record: &[u8]) -> bool {
@@ -397,6 +429,49 @@ mod tests {
         assert!(!found.is_open());
         assert_eq!([9, 10, 19, 20].map(|offset| at(&found, 0, offset)), [0, 1, 1, 3]);
         assert_eq!([at(&found, 1, 4), at(&found, 1, 5), at(&found, 2, 0)], [0, 3, 3]);
+    }
+
+    /// The reading of the offsets 10 to 19.
+    fn reading(revision: u64, client: &str) -> Reading {
+        Reading {
+            source: Source { topic_id: TOPIC, partition: 0 },
+            rules: crate::store::AppliedRules { revision, digest: rules(client).reading_digest() },
+            first_offset: 10,
+            first_ms: 500,
+            last_offset: 19,
+            newest_ms: 600,
+        }
+    }
+
+    #[test]
+    fn only_other_rules_for_records_that_were_read_contradict_a_reading() {
+        let contradicts = |later: &[Bytes]| {
+            let records = [&[revision(1, "a"), start(1, &[10])], later].concat();
+            history(&records).contradicts(&reading(1, "a"), true)
+        };
+        assert!(!contradicts(&[]));
+        assert!(!contradicts(&[revision(2, "b")]), "it has no start yet");
+        assert!(!contradicts(&[revision(2, "b"), start(2, &[20])]));
+        assert!(contradicts(&[revision(2, "b"), start(2, &[19])]));
+        assert!(contradicts(&[revision(2, "b"), start(2, &[12]), revision(3, "a"), start(3, &[14])]));
+        let schemas = vec![serde_json::from_str::<SchemaRule>(r#"{"subject":"s"}"#).unwrap()];
+        assert!(!contradicts(&[announce(2, ClusterRules { schemas, ..rules("a") }, None), start(2, &[12])]));
+
+        assert!(history(&[]).contradicts(&reading(1, "a"), true), "the revision was cut");
+        assert!(!history(&[]).contradicts(&reading(0, "of a file"), true));
+        assert!(!history(&[announce(1, rules("a"), Some(file("a")))]).contradicts(&reading(0, "a"), true));
+    }
+
+    #[test]
+    fn a_revision_in_a_new_topic_does_not_contradict_the_reading_of_a_deleted_one() {
+        let deleted = Reading { source: Source { topic_id: [2; 16], partition: 0 }, ..reading(0, "unknown") };
+        assert!(!history(&[revision(1, "a"), start(1, &[3])]).contradicts(&deleted, false));
+    }
+
+    #[test]
+    fn the_digest_that_stores_keep_never_changes() {
+        let digest = u128::from_be_bytes(rules("a").reading_digest());
+        assert_eq!(format!("{digest:032x}"), "750ec1c2755ac6ee190f2d62468b90f6");
     }
 
     #[test]

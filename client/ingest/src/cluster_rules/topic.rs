@@ -12,8 +12,8 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{
-    Client, Error, ErrorCode, ErrorKind, Isolation, NewTopic, OffsetSpec, ReadOptions, Record,
-    TopicDescription, TopicPartition,
+    Client, ConsumerRecord, Error, ErrorCode, ErrorKind, Isolation, NewTopic, OffsetSpec, ReadOptions,
+    Record, TopicDescription, TopicPartition,
 };
 use strandline_gateway::extension::run_schema_work;
 
@@ -70,6 +70,26 @@ struct Position {
     topic_id: [u8; 16],
     log_start_offset: i64,
     next_offset: i64,
+    /// The last record that was read.
+    last: Option<RecordMark>,
+}
+
+/// Tells a record from one that has replaced it after a truncation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RecordMark {
+    offset: i64,
+    leader_epoch: i32,
+    timestamp_ms: i64,
+}
+
+impl RecordMark {
+    fn of(record: &ConsumerRecord) -> Self {
+        RecordMark {
+            offset: record.offset,
+            leader_epoch: record.leader_epoch,
+            timestamp_ms: record.timestamp_ms,
+        }
+    }
 }
 
 /// The topic of the rules, and the revisions that were read from it. Every call may be cancelled.
@@ -154,8 +174,23 @@ impl RulesTopic {
         }
         let log_start_offset = page.log_start_offset;
         let next_offset = page.next_offset;
-        self.position = Some(Position { topic_id, log_start_offset, next_offset });
+        let last =
+            page.records.last().map(RecordMark::of).or(self.position.and_then(|position| position.last));
+        self.position = Some(Position { topic_id, log_start_offset, next_offset, last });
         Ok(next_offset >= page.high_watermark)
+    }
+
+    /// Forgets the revisions if other records have replaced the last one. The offsets alone do not show a truncation
+    /// after which the log has grown again, as in a rejoin.
+    pub(super) async fn forget_if_replaced(&mut self) {
+        let Some(last) = self.position.and_then(|position| position.last) else { return };
+        let one = ReadOptions { max_records: 1, max_bytes: 1 << 10, ..ReadOptions::default() };
+        let Ok(page) = self.client.read(&partition(), OffsetSpec::Offset(last.offset), one).await else {
+            return;
+        };
+        if page.records.first().is_some_and(|record| RecordMark::of(record) != last) {
+            self.forget();
+        }
     }
 
     fn forget(&mut self) {

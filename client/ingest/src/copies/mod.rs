@@ -1,16 +1,16 @@
 //! Keeps the pipeline from reading a copy of its topics as complete while a restore or a link still fills them.
 //!
-//! The topics depend on each other: `ingest.rules` says what a record of `ingest.events` means, and `ingest.archive`
-//! which records the log has dropped. A copy fills each topic at its own pace, and a store never reads a record twice.
+//! A copy fills each topic at its own pace. A store [notices](crate::staleness) rules that arrive after their events, but
+//! it cannot tell that events are still missing.
 //!
 //! | Module | Holds back |
 //! |---|---|
 //! | [`restore`] | the whole pipeline, until a restore has ended |
 //! | [`first_pass`] | a new store, until a link has copied the records that existed before |
-//! | [`order`] | single batches, until a link has copied the rules and the ledger that belong to them |
+//! | [`ledger`] | batches with a gap, until a link has copied the ledger that lists the trimmed records |
 
 pub(crate) mod first_pass;
-pub(crate) mod order;
+pub(crate) mod ledger;
 pub(crate) mod restore;
 
 use std::time::Duration;

@@ -7,17 +7,22 @@ use crate::cluster_rules::RulesState;
 use crate::normalise::RulesVersion;
 use crate::pipeline::{Stage, outdated};
 use crate::record::EVENTS;
-use crate::store::{Store, StoreError, Totals};
+use crate::store::{AggregateQuery, Store, StoreError, Totals};
 use crate::tenant::Tenant;
+use crate::topics::Topics;
 use axum::Json;
 use axum::http::Uri;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use strandline_client::AclOperation;
 use strandline_gateway::extension::{Permission, Requester};
 use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
+
+/// Time for reading the [`Contents`], whose sum may wait behind long queries.
+const CONTENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State of the ingest pipeline.
 #[derive(Serialize, ToSchema)]
@@ -35,6 +40,10 @@ pub(super) struct Answer {
     /// `null` if the store does not answer.
     #[schema(required = true)]
     counts: Option<Counts>,
+    /// The figures by which two stores are compared; absent if the store does not answer soon. Only operators get them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    contents: Option<Contents>,
     /// Number of records that the store has not processed yet; `null` if it is unknown for a partition.
     #[schema(required = true)]
     lag: Option<i64>,
@@ -73,6 +82,18 @@ struct StoreDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     error: Option<String>,
+}
+
+/// The input of a store, and its result. The digest leaves out the records that an older release has read.
+#[derive(Serialize, ToSchema)]
+#[schema(as = IngestContents)]
+struct Contents {
+    /// Digest of the rules with which the store has read the records of other programs, and of its removals.
+    digest: String,
+    /// Next offsets, by `TOPIC-PARTITION`. Partitions from which nothing was read are absent.
+    offsets: BTreeMap<String, i64>,
+    /// Sum of all amounts of `tenant`, or else of the default tenant, as a decimal number.
+    total: String,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -171,6 +192,7 @@ pub(super) async fn get(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> R
     let mut store = StoreDocument { state: "open", shared: false, error: ingest.health.error.lock().clone() };
     let mut counts = Some(Totals::default());
     let mut offsets = Some(BTreeMap::new());
+    let mut open_store = None;
     match ingest.stage() {
         Stage::Starting => store.state = "starting",
         Stage::Idle => store.state = "idle",
@@ -180,13 +202,13 @@ pub(super) async fn get(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> R
         }
         Stage::Open(open) => {
             store.shared = open.shared();
-            match (totals(&*open, tenant).await, open.offsets().await) {
+            let found = (totals(&*open, tenant).await, open.offsets().await);
+            match found {
                 (Ok(totals), Ok(known)) => {
                     (counts, offsets) = (Some(totals), Some(known));
                     store.error = store.error.or_else(|| ingest.link_delay.lock().clone());
-                    if store.error.is_none() {
-                        store.error = ingest.cut_problem(&*open).await;
-                    }
+                    store.error = store.error.or_else(|| ingest.cut_problem());
+                    open_store = Some(open);
                 }
                 (Err(error), _) | (_, Err(error)) => {
                     (counts, offsets) = (None, None);
@@ -203,7 +225,12 @@ pub(super) async fn get(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> R
         Err(missing) => (None, missing),
     };
     let mut partitions = Vec::new();
+    let mut contents = None;
     if let Some(topics) = topics {
+        if let Some(open) = open_store.filter(|_| scope.is_operator) {
+            let read = tokio::time::timeout(CONTENTS_TIMEOUT, contents_of(&*open, &topics, &scope.tenant));
+            contents = read.await.ok().and_then(Result::ok);
+        }
         // The end offsets are unknown if a partition has no leader.
         let ends = ingest.topics.ends(&topics).await.unwrap_or_default();
         let details = topics.both().into_iter().flat_map(|topic| &topic.partitions);
@@ -252,6 +279,7 @@ pub(super) async fn get(mounted: MountedPipeline, uri: Uri, _: ReadRequest) -> R
         store,
         tenant,
         counts,
+        contents,
         lag,
         nodes,
         partitions,
@@ -282,6 +310,20 @@ impl Answer {
             ..self
         }
     }
+}
+
+async fn contents_of(store: &dyn Store, topics: &Topics, tenant: &Tenant) -> Result<Contents, StoreError> {
+    let input = store.input().await?;
+    let mut groups =
+        store.aggregate(AggregateQuery { tenant: tenant.clone(), ..AggregateQuery::default() }).await?;
+    let total = groups.remove(&(None, None)).unwrap_or_default().sum.to_string();
+    let mut offsets = BTreeMap::new();
+    for (partition, source) in topics.partitions() {
+        if let Some((_, next @ 1..)) = input.sources.get(&source) {
+            offsets.insert(partition.to_string(), *next);
+        }
+    }
+    Ok(Contents { digest: input.digest(), offsets, total })
 }
 
 /// The totals of one tenant, or of all.

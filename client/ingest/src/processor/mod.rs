@@ -36,9 +36,13 @@ use std::time::Duration;
 use strandline_client::backoff::{Backoff, BackoffPolicy};
 use tokio::time::Instant;
 
-/// Destination of dead letters. Returns once the letter is durable.
+/// Destination of dead letters.
 #[async_trait]
 pub(super) trait DeadLetters: Send + Sync {
+    /// Whether the letter is known to have been sent. A store that is rebuilt sees old records fail again.
+    async fn has(&self, letter: &DeadLetter) -> bool;
+
+    /// Returns once the letter is durable.
     async fn send(&self, letter: &DeadLetter) -> Result<(), String>;
 }
 
@@ -282,14 +286,9 @@ impl Processor {
                 attempts,
                 origin: origin(&batch.topic, batch.source, write.offset),
             };
-            tracing::warn!(id = %letter.id, origin = %letter.origin, attempts, %error, "the ingest store rejects an event");
-            let mut backoff = Backoff::new(self.retry.into());
-            while let Err(why) = self.dead_letters.send(&letter).await {
-                tracing::warn!(id = %letter.id, why, "could not write to the dead-letter topic; retrying");
-                *self.health.error.lock() = Some(format!("cannot write to the dead-letter topic: {why}"));
-                tokio::time::sleep(backoff.next(&mut self.rng)).await;
+            if !self.dead_letters.has(&letter).await {
+                self.send_letter(&letter).await;
             }
-            self.health.counts.dead_letters.inc();
             failed.writes[0].verdict = Verdict::Failed { event: event.clone(), error, attempts };
         }
         if self.write_until_accepted(failed.clone(), attempts).await? {
@@ -305,6 +304,19 @@ impl Processor {
         failed.writes.clear();
         while !self.write_until_accepted(failed.clone(), attempts).await? {}
         Ok(())
+    }
+
+    /// Sends a letter, and retries until it is durable.
+    async fn send_letter(&mut self, letter: &DeadLetter) {
+        let DeadLetter { id, origin, attempts, error, .. } = letter;
+        tracing::warn!(%id, %origin, attempts, %error, "the ingest store rejects an event");
+        let mut backoff = Backoff::new(self.retry.into());
+        while let Err(why) = self.dead_letters.send(letter).await {
+            tracing::warn!(%id, why, "could not write to the dead-letter topic; retrying");
+            *self.health.error.lock() = Some(format!("cannot write to the dead-letter topic: {why}"));
+            tokio::time::sleep(backoff.next(&mut self.rng)).await;
+        }
+        self.health.counts.dead_letters.inc();
     }
 
     /// Retries a batch until the store accepts it. Returns false if the store rejected it `attempts` times

@@ -53,6 +53,15 @@ impl Store for Fake {
     async fn drop_tail(&self, _: Source, _: std::ops::Range<i64>) -> Result<usize, StoreError> {
         unreachable!()
     }
+    async fn input(&self) -> Result<Input, StoreError> {
+        unreachable!()
+    }
+    async fn find_record(&self, _: RecordFilter) -> Result<Option<(Source, i64)>, StoreError> {
+        unreachable!()
+    }
+    async fn clear(&self, _: i64) -> Result<bool, StoreError> {
+        unreachable!()
+    }
     async fn rewind(&self, _: Source, _: i64) -> Result<(), StoreError> {
         unreachable!()
     }
@@ -150,6 +159,10 @@ struct Letters {
 
 #[async_trait]
 impl DeadLetters for Letters {
+    async fn has(&self, letter: &DeadLetter) -> bool {
+        self.sent.lock().contains(letter)
+    }
+
     async fn send(&self, letter: &DeadLetter) -> Result<(), String> {
         let mut failing = self.failing.lock();
         if *failing > 0 {
@@ -175,6 +188,7 @@ fn work(count: i64) -> Work {
             redriven: false,
             upload: None,
             undated: false,
+            rules: None,
             verdict: Verdict::Processed(event),
             original: None,
         }
@@ -215,6 +229,16 @@ async fn run(
 
 fn processed(offsets: std::ops::Range<i64>) -> Vec<(i64, Status)> {
     offsets.map(|offset| (offset, Status::Processed)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_fails_in_a_second_store_gets_no_second_letter() {
+    let poisoned = || Fake { poison: BTreeSet::from([0]), ..Fake::default() };
+    let (_, _, letters) = run(poisoned(), Letters::default(), work(1)).await;
+    let sent = Mutex::new(letters.sent.lock().clone());
+    let (_, store, letters) = run(poisoned(), Letters { sent, ..Letters::default() }, work(1)).await;
+    assert_eq!(*store.taken.lock(), [(0, Status::Failed)]);
+    assert_eq!(letters.sent.lock().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,13 +1,13 @@
 //! The transaction that writes batches.
 //!
-//! Concurrent transactions lock rows in the same order of tables and keys: `sources`, `undated`, `events`,
-//! `tenants`, `arrivals`. If two insert the same event from different sources, the second fails on the primary
+//! Concurrent transactions lock rows in the same order of tables and keys: `sources`, `readings`, `undated`,
+//! `events`, `tenants`, `arrivals`. If two insert the same event from different sources, the second fails on the primary
 //! key, and its retry finds a duplicate.
 
 use super::plan::{Plan, new_writes, plan};
 use super::rollup::{self, Backlog};
 use super::sql::Sql;
-use super::{Batch, Source, StoreError, Tenant, events, removals, sources, tenants, uploads};
+use super::{Batch, Source, StoreError, Tenant, events, input, removals, sources, tenants, uploads};
 use std::collections::{BTreeMap, BTreeSet};
 
 const REVIVE: &str = "ON CONFLICT (tenant, time_ms, id) DO UPDATE \
@@ -30,8 +30,11 @@ pub(super) fn apply(
     cache: &removals::Cache,
 ) -> Result<ApplyOutcome, StoreError> {
     let mut mismatched_offsets = Vec::new();
-    let batches = &*cache.without_removed(sql, batches, &mut mismatched_offsets)?;
+    let kept = cache.without_removed(sql, batches, &mut mismatched_offsets)?;
     let locked = sources::lock(sql, batches)?;
+    // The rules also decide whether a record is removed, because they give it its identity and its tenant.
+    input::note(sql, batches, &locked)?;
+    let batches = &*kept;
     let owners: BTreeSet<&Tenant> = new_writes(batches, &locked).map(|write| &write.tenant).collect();
     let states = tenants::states(sql, owners)?;
 

@@ -130,7 +130,23 @@ impl<D: Database> Store for D {
     }
 
     async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError> {
-        self.run(TransactionKind::Write, move |sql| sources::rewind(sql, source, next)).await
+        self.run(TransactionKind::Shared, move |sql| {
+            sources::rewind(sql, source, next)?;
+            input::truncate(sql, source, next)
+        })
+        .await
+    }
+
+    async fn input(&self) -> Result<Input, StoreError> {
+        self.run(TransactionKind::Lookup, input::read).await
+    }
+
+    async fn find_record(&self, filter: RecordFilter) -> Result<Option<(Source, i64)>, StoreError> {
+        input::find_record(self, filter).await
+    }
+
+    async fn clear(&self, generation: i64) -> Result<bool, StoreError> {
+        self.run(TransactionKind::Exclusive, move |sql| input::clear(sql, generation)).await
     }
 
     async fn drop_tail(&self, source: Source, offsets: Range<i64>) -> Result<usize, StoreError> {

@@ -20,6 +20,7 @@ mod apply;
 mod database;
 mod events;
 mod expiry;
+mod input;
 mod plan;
 mod postgres;
 mod query;
@@ -41,6 +42,7 @@ use super::normalise::{Amount, Event, EventId};
 use super::removal::Removal;
 use super::tenant::Tenant;
 use async_trait::async_trait;
+pub use input::{AppliedRules, Input, Reading, RecordFilter};
 pub use postgres::PostgresStore;
 pub use query::*;
 pub use rollup::{Bucket, Sketch};
@@ -194,6 +196,8 @@ pub struct Write {
     pub undated: bool,
     /// The upload that the record belongs to.
     pub upload: Option<String>,
+    /// The rules with which the record was normalised; `None` if a gateway had done that before writing it.
+    pub rules: Option<AppliedRules>,
     /// The decision.
     pub verdict: Verdict,
     /// The event as it was sent. Stored unless the event is processed.
@@ -279,8 +283,8 @@ impl fmt::Display for Source {
     }
 }
 
-/// A store of events. Each transaction has its own deadline; only `apply`, `expire`, `restore` and
-/// `drop_tail` may need more than one.
+/// A store of events. Each transaction has its own deadline; only `apply`, `expire`, `restore`,
+/// `drop_tail` and `find_record` may need more than one.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Whether other gateways use the same store and share the work of filling it.
@@ -291,6 +295,16 @@ pub trait Store: Send + Sync + 'static {
 
     /// Next offsets of all known sources.
     async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError>;
+
+    /// The offsets, rules and removals from which the store was built.
+    async fn input(&self) -> Result<Input, StoreError>;
+
+    /// Returns the source and offset of an event's record that passes the filter, if there is one.
+    async fn find_record(&self, filter: RecordFilter) -> Result<Option<(Source, i64)>, StoreError>;
+
+    /// Makes the store equal to a new one, unless its [`Input::generation`] has changed. Returns whether it did. So of
+    /// several gateways that have found the same input wrong, only one empties the store.
+    async fn clear(&self, generation: i64) -> Result<bool, StoreError>;
 
     /// Moves back to `next` in a source whose log was truncated there. Events that were already counted
     /// remain; if they appear again, they are recognised. Never moves forward.

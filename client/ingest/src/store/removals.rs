@@ -30,20 +30,25 @@ pub(super) struct Cache(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Sum of the phases, which tells whether the table has changed.
+    /// Sum of the phases, which tells whether the table has changed within one generation.
     phases: i64,
+    /// See [`Input::generation`].
+    generation: i64,
     removals: Removals,
     erasing: BTreeSet<Tenant>,
 }
 
 impl Table {
     fn refresh(&mut self, sql: &dyn Sql) -> Result<(), StoreError> {
-        let select = "SELECT CAST(coalesce(sum(phase), 0) AS bigint) FROM removals";
-        if collect(sql, select, &[], |row| row.int(0))? == [self.phases] {
+        let select = "SELECT CAST(coalesce(sum(phase), 0) AS bigint), \
+                      (SELECT coalesce(max(checks), 0) FROM totals) FROM removals";
+        let (phases, generation) =
+            collect(sql, select, &[], |row| Ok((row.int(0)?, row.int(1)?)))?.pop().unwrap_or_default();
+        if phases == self.phases && generation == self.generation {
             return Ok(());
         }
         let known: BTreeMap<&str, _> = self.removals.all().map(|removal| (&*removal.id, removal)).collect();
-        let mut table = Table::default();
+        let mut table = Table { generation, ..Table::default() };
         let select = "SELECT id, phase FROM removals";
         for (id, phase) in collect(sql, select, &[], |row| Ok((row.text(0)?.to_owned(), row.int(1)?)))? {
             let removal = known.get(&*id).map_or_else(|| load(sql, &id), |known| Ok(Arc::clone(known)))?;

@@ -3,6 +3,7 @@
 //! | Table | One row for each |
 //! |---|---|
 //! | `sources` | partition, with the next offset |
+//! | `readings` | partition and revision of the rules: see [`input`](super::input) |
 //! | `events` | event whose details are kept; `status` is the number of a [`Status`](super::Status) |
 //! | `expired` | other event: its identity and its first record |
 //! | `undated` | event whose identity does not tell its time, including rejected ones |
@@ -154,6 +155,20 @@ CREATE TABLE IF NOT EXISTS removals (
 ) {wide};
 ";
 
+/// A table that stores may lack although they have the [`ADDED_TABLES`]. Older releases ignore it.
+const READINGS: &str = "
+CREATE TABLE IF NOT EXISTS readings (
+    source       {int4} NOT NULL,
+    revision     {int8} NOT NULL,
+    digest       {bytes} NOT NULL,
+    first_offset {int8} NOT NULL,
+    first_ms     {int8} NOT NULL,
+    last_offset  {int8} NOT NULL,
+    newest_ms    {int8} NOT NULL,
+    PRIMARY KEY (source, revision, digest)
+) {narrow};
+";
+
 /// The statements that create the tables.
 pub(super) fn tables(dialect: &Dialect) -> String {
     in_dialect(TABLES, dialect)
@@ -162,6 +177,11 @@ pub(super) fn tables(dialect: &Dialect) -> String {
 /// The statements that create those of the [`ADDED_TABLES`] that are missing.
 pub(super) fn added_tables(dialect: &Dialect) -> String {
     in_dialect(ADDED_TABLES, dialect)
+}
+
+/// The statement that creates [`READINGS`] if it is missing.
+pub(super) fn readings_table(dialect: &Dialect) -> String {
+    in_dialect(READINGS, dialect)
 }
 
 fn in_dialect(statements: &str, dialect: &Dialect) -> String {

@@ -90,6 +90,9 @@ pub trait Sql {
     /// Deletes the rows that have these values in `columns`.
     fn delete(&self, table: &str, columns: &[&str], keys: &[Vec<Value<'_>>]) -> Result<(), StoreError>;
 
+    /// Deletes all rows of the tables.
+    fn truncate(&self, tables: &[&str]) -> Result<(), StoreError>;
+
     /// Reserves a tenant's roll-ups for this transaction. Returns false if another has them and `wait` is false.
     fn lock_rollups(&self, tenant: &Tenant, wait: bool) -> Result<bool, StoreError>;
 

@@ -98,6 +98,7 @@ fn as_write(old: StoredEvent) -> Option<Write> {
         received_ms: old.received_ms,
         redriven: false,
         upload: None,
+        rules: None,
         // PostgreSQL did not record this. An identity that depends on more than the row may lack the time.
         undated: verdict.event().is_some_and(|event| event.id() != old.id),
         verdict,

@@ -137,6 +137,7 @@ mod tests {
             redriven: false,
             upload: None,
             undated: false,
+            rules: None,
             verdict: Verdict::Rejected { client: None, reason: "invalid_amount".into() },
             original: Some(original.into()),
         }

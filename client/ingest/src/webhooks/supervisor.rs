@@ -68,7 +68,10 @@ async fn reconcile(
     tasks: &mut BTreeMap<String, Task>,
 ) -> Result<(), String> {
     let rules = ingest.in_force().await.map_err(|error| error.to_string())?;
-    let is_waiting = matches!(ingest.stage(), Stage::Waiting(_));
+    // A restore may bring the rules before the topics that the store waits for.
+    let is_waiting = matches!(ingest.stage(), Stage::Waiting(_))
+        || (rules.revision > 0
+            && ingest.topics.restore_marker.exists().await.map_err(|error| error.to_string())?);
     if is_waiting || (rules.revision > 0 && ingest.topics.are_copies().await?) {
         ingest.webhooks.local.lock().clear();
         end(std::mem::take(tasks).into_values().collect()).await;

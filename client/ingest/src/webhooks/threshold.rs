@@ -104,11 +104,17 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
         }
     };
     caught_up.ok_or("the ends of the topics are unknown")?;
-    if ingest.store_is_up() != Some(true) || ingest.progress.missing_records() > 0 {
+    let is_complete = || ingest.store_is_up() == Some(true) && ingest.progress.missing_records() == 0;
+    if !is_complete() {
         return Ok(());
     }
     let wall_ms = ingest.client.now_ms();
     let totals = store.tenant_totals(Some(window)).await.map_err(|error| error.to_string())?;
+    // The store may have been emptied meanwhile, also by another gateway.
+    ingest.progress.refresh(&*store).await.map_err(|error| error.to_string())?;
+    if !is_complete() {
+        return Ok(());
+    }
     webhook.outbox().refresh().await.map_err(|error| error.to_string())?;
     let records = webhook.outbox().inspect(&rule.name, |state| {
         let mut records = Vec::new();

@@ -1,6 +1,7 @@
 //! Ingestion in copies of a cluster: a query gets the original's response or a refusal, and never a part.
 
 mod features;
+mod stale;
 mod unfinished;
 
 use crate::common::{Cli, Dev, Gateway, http, wait_for};

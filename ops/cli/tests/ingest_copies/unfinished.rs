@@ -9,7 +9,7 @@ const MARKER: &str = "ingest.restoring";
 const REMEDY: &str = "strandline topic delete ingest.restoring";
 
 /// A cluster whose sum is 10 with its rules, and 1 without them.
-fn original() -> Dev {
+pub(super) fn original() -> Dev {
     let cluster = Dev::start(1);
     set_rules(&cluster.cli(), "[rules]\namount_fields = ['net', 'amount']");
     produce_raw(&cluster.cli(), "first", r#""amount":1,"net":10"#);
@@ -18,7 +18,7 @@ fn original() -> Dev {
 }
 
 /// Waits until the status gives this reason. No query may succeed meanwhile.
-fn assert_refuses(address: &str, why: &str) {
+pub(super) fn assert_refuses(address: &str, why: &str) {
     wait_for(why, || {
         http::get(address, "/api/aggregations").expect(503);
         http::get(address, "/get_status").json()["store"].to_string().contains(why)
@@ -75,7 +75,9 @@ fn an_unfinished_restore_is_neither_copied_as_complete_nor_ended_by_another_back
     third.ok(&["topic", "delete", MARKER]);
     let whole = path("whole");
     let only_rules = ["cluster", "restore", &whole, "--topic", "ingest.rules"];
-    assert_says(&warnings(&third.cli(), &only_rules), &["rebuild the ingest stores"]);
+    assert_eq!(sum(&third.http(1)), 1);
+    third.ok(&only_rules);
+    wait_for("the store to be rebuilt", || sum(&third.http(1)) == 10);
 
     // The rules of a gateway's file must not take the place of those in the backup.
     std::fs::write(path("rules.toml"), "[ingest.rules]\namount_fields = ['net', 'amount']").unwrap();
@@ -96,9 +98,7 @@ fn an_interrupted_restore_can_be_repeated_while_the_gateways_run() {
     for topic in ["ingest.rules", "ingest.events", "ingest.rejected", "ingest.dlq"] {
         cluster.ok(&["topic", "delete", topic]);
     }
-    wait_for("the gateway to miss its rules", || {
-        query(&address, "/get_status")["rules"]["error"].is_string()
-    });
+    wait_for("the gateway to miss its rules", || query(&address, "/get_status")["rules"]["revision"] == 0);
     assert_refuses(&address, REMEDY);
     cluster.ok(&["cluster", "restore", &backup]);
     assert_eq!(sum(&address), 10);
@@ -117,8 +117,7 @@ fn a_new_store_waits_for_a_link_that_is_behind_and_an_old_one_does_not() {
     set_rules(&east.cli(), "[rules]\namount_fields = ['gross', 'amount']");
     produce_raw(&east.cli(), "second", r#""net":1,"gross":100"#);
     west.ok(&["mirror", "resume"]);
-    wait_for("the second event", || sum(&west.http(1)) != 10);
-    assert_eq!(sum(&west.http(1)), 110);
+    wait_for("the second event", || sum(&west.http(1)) == 110);
 
     // After a restart without the primary, the nodes do not know what the copy lacks.
     west.ok(&["mirror", "pause"]);
@@ -129,6 +128,41 @@ fn a_new_store_waits_for_a_link_that_is_behind_and_an_old_one_does_not() {
     assert_refuses(&gateway.address, "strandline mirror promote");
     west.ok(&["mirror", "promote", "--yes"]);
     assert_eq!(sum(&gateway.address), 110);
+}
+
+#[test]
+fn an_unfinished_restore_stops_no_other_topic_and_is_reported() {
+    let cluster = original();
+    // The header of this event tells a gateway that the cluster had rules.
+    send(&cluster.http(1), "POST", "/api/events", r#"{"net":5}"#);
+    cluster.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    cluster.ok(&["topic", "create", MARKER]);
+    let write = |cluster: &Dev| send(&cluster.http(1), "POST", "/v1/topics/orders/records", r#"{"value":1}"#);
+    let cluster = cluster.restart_with(1);
+    write(&cluster);
+    cluster.ok(&["topic", "delete", "ingest.rules"]);
+    let cluster = cluster.restart_with(1);
+    write(&cluster);
+    assert_refuses(&cluster.http(1), REMEDY);
+    assert!(!http::get(&cluster.http(1), "/metrics").body.contains("\nstrandline_ingest_store_up"));
+    let report = cluster.run(&["cluster", "doctor"]);
+    assert_says(&String::from_utf8_lossy(&report.stdout), &["Restore unfinished", MARKER]);
+}
+
+#[test]
+fn a_backup_of_a_mirror_is_incomplete_until_the_link_has_caught_up() {
+    let east = Dev::start(1);
+    east.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    // At the link's rate, these records take an hour.
+    east.cli()
+        .produce_ok(&["orders", "--compression", "none"], &format!("{}\n", "x".repeat(100_000)).repeat(40));
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--no-wait", "--rate", "1KB", "--from", &east.bootstrap()]);
+    wait_for("the topic", || west.run(&["topic", "describe", "orders"]).status.success());
+    let path = |name: &str| west.dir.path().join(name).display().to_string();
+    west.cli().refuses(&["cluster", "backup", &path("early")], "", 8, &["not finished copying", "orders-0"]);
+    west.ok(&["mirror", "start", "--rate", "1GB", "--from", &east.bootstrap()]);
+    west.ok(&["cluster", "backup", &path("late")]);
 }
 
 /// Keeps a link from catching up with the rules: it copies nothing from an open transaction on.
@@ -143,19 +177,17 @@ async fn block_rules(primary: &Dev) -> Transaction {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_reads_no_event_ahead_of_its_rules() {
+async fn a_mirror_corrects_the_events_that_it_has_read_ahead_of_their_rules() {
     let east = original();
     let west = Dev::start(1);
     west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
     assert_eq!(sum(&west.http(1)), 10);
     let block = block_rules(&east).await;
-    produce_raw(&east.cli(), "second", r#""net":100"#);
-    wait_for("the reason", || {
-        assert_eq!(sum(&west.http(1)), 10);
-        query(&west.http(1), "/get_status")["store"].to_string().contains("caught up with ingest.rules")
-    });
+    super::stale::append_late_rules(&east.cli(), 2, &[]);
+    produce_raw(&east.cli(), "second", r#""net":1,"gross":100"#);
+    wait_for("the event without its rules", || sum(&west.http(1)) == 11);
     block.abort().await.unwrap();
-    wait_for("the second event", || sum(&west.http(1)) == 110);
+    wait_for("both events with the new rules", || sum(&west.http(1)) == 101);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@
 //! No store is created in a database whose encoding is neither `UTF8` nor `SQL_ASCII`. An existing one opens with a
 //! warning.
 
-use crate::store::schema::{Dialect, added_tables, tables};
+use crate::store::schema::{Dialect, added_tables, readings_table, tables};
 use crate::store::{StoreError, upgrade};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
@@ -76,7 +76,8 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     let has = "SELECT to_regnamespace('strandline_ingest') IS NOT NULL, \
                to_regclass('strandline_ingest.totals') IS NOT NULL, \
                to_regclass('strandline_ingest.old_events') IS NOT NULL, \
-               to_regclass('strandline_ingest.removals') IS NOT NULL";
+               to_regclass('strandline_ingest.removals') IS NOT NULL, \
+               to_regclass('strandline_ingest.readings') IS NOT NULL";
     let has = client.query_typed_one(has, &[]).await?;
     if !has.try_get::<_, bool>(0)? {
         client.batch_execute("CREATE SCHEMA strandline_ingest").await?;
@@ -111,6 +112,9 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     };
     if prepared.is_ok() && !has.try_get::<_, bool>(3)? {
         client.batch_execute(&added_tables(&DIALECT)).await?;
+    }
+    if prepared.is_ok() && !has.try_get::<_, bool>(4)? {
+        client.batch_execute(&readings_table(&DIALECT)).await?;
     }
     prepared
 }

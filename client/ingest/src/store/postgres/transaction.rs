@@ -110,6 +110,10 @@ impl Sql for OpenTransaction {
         self.run_with_input(keys, statement, &mut |_| Ok(()))
     }
 
+    fn truncate(&self, tables: &[&str]) -> Result<(), StoreError> {
+        self.execute(&format!("TRUNCATE {}", tables.join(", ")), &[])
+    }
+
     fn lock_rollups(&self, tenant: &Tenant, wait: bool) -> Result<bool, StoreError> {
         let select = match wait {
             true => format!("SELECT 1 FROM pg_advisory_xact_lock({ROLLUP_LOCKS}, hashtext($1))"),

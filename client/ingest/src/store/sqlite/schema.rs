@@ -3,7 +3,7 @@
 //! Amounts are text in plain decimal notation: SQLite has no exact decimals, and never adds them up itself.
 
 use super::transaction::transact;
-use crate::store::schema::{Dialect, added_tables, tables};
+use crate::store::schema::{Dialect, added_tables, readings_table, tables};
 use crate::store::{StoreError, upgrade};
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
@@ -87,6 +87,7 @@ pub(super) fn prepare(connection: &mut Connection) -> Result<(), StoreError> {
         }
     }
     transaction.execute_batch(&added_tables(&DIALECT))?;
+    transaction.execute_batch(&readings_table(&DIALECT))?;
     transaction.commit()?;
     let mut progress = upgrade::Progress::default();
     while let Some(next) = transact(connection, true, |sql| upgrade::step(sql, progress, upgrade::STEP))? {
