@@ -607,6 +607,7 @@ groups:
 # - rack-down: each of its nodes fires an alert
 # - node-without-report: it concerns the doctor's own view; Prometheus scrapes the node directly
 # - addresses-unreachable: it depends on the machine that asks
+# - restore-unfinished: a restore may take days, and its command reports how it ends; queries of the store fail meanwhile
 # - configuration-differs: the metrics do not contain settings
 # - rack-missing: the metrics do not contain settings
 # - keys-in-several-partitions: only reading the records shows it
