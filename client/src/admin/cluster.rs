@@ -88,6 +88,16 @@ impl Admin {
         self.ask_upgrade(true).await
     }
 
+    /// Returns the metadata version that the cluster uses, or `None` if the node that responds runs 0.4.0 or earlier.
+    /// Unlike [`metadata_versions`](Self::metadata_versions), it needs no permission, and works while a node is down.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    pub async fn metadata_version_in_use(&self) -> Result<Option<u32>> {
+        let response = self.metadata(v1::MetadataRequest::default()).await?;
+        Ok(Some(response.metadata_version).filter(|version| *version > 0))
+    }
+
     /// Raises the metadata version to the newest one that all nodes support, which enables the new features
     /// of their release. After that, no node can go back to the previous release. Returns the versions from
     /// before the call.

@@ -180,6 +180,18 @@ impl Admin {
         }
     }
 
+    /// Whether a topic is a read-only copy that a link fills from another cluster. Nodes of 0.4.0 or earlier never
+    /// say so.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC_OR_PARTITION`.
+    pub async fn is_copied_topic(&self, name: &str) -> Result<bool> {
+        let request = v1::MetadataRequest { topics: vec![name.to_owned()], ..Default::default() };
+        let response = self.metadata(request).await?;
+        topic_in(&response, name)?;
+        Ok(response.topics.iter().any(|topic| topic.is_copy))
+    }
+
     pub(super) fn metadata(
         &self,
         request: v1::MetadataRequest,

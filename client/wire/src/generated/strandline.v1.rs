@@ -400,6 +400,9 @@ pub struct MetadataResponse {
     /// the node is cut off, so the others may have newer metadata; ask them first
     #[prost(bool, tag = "6")]
     pub unconfirmed: bool,
+    /// the version in use; 0 from a node of 0.4.0 or earlier
+    #[prost(uint32, tag = "7")]
+    pub metadata_version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerInfo {
@@ -441,6 +444,9 @@ pub struct TopicInfo {
     /// value in force; 0: not reported (older nodes)
     #[prost(uint32, tag = "6")]
     pub max_message_bytes: u32,
+    /// a link fills it from another cluster; older nodes do not tell
+    #[prost(bool, tag = "7")]
+    pub is_copy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionInfo {

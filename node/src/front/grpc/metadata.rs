@@ -48,6 +48,7 @@ fn topic_info(image: &Image, topic: &Topic, defaults: &TopicConfigs) -> v1::Topi
         partitions,
         configs: configs.map(|(k, v)| (k.to_string(), v.to_string())).collect(),
         max_message_bytes: max_message_bytes(topic, defaults),
+        is_copy: image.links.pulls(topic.id),
     }
 }
 
@@ -107,6 +108,7 @@ pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataR
         topics,
         // A request for confirmed metadata gets here only after a majority has confirmed it.
         unconfirmed: !request.confirmed && context.contacts.may_miss_metadata(),
+        metadata_version: image.metadata_version.0,
     }
 }
 
