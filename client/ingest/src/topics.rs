@@ -128,9 +128,18 @@ impl TopicManager {
     /// Version of the rules for new events. Without topics, it is the one that they will get.
     pub(super) async fn version(&self) -> Result<RulesVersion, TopicsError> {
         let known = *self.version.lock();
+        if known.is_none() {
+            self.get().await?;
+        }
+        Ok(self.known_or_new_version().await?)
+    }
+
+    /// The version that the topics had when they were last seen, or else that of a new pipeline.
+    async fn known_or_new_version(&self) -> Result<RulesVersion, Error> {
+        let known = *self.version.lock();
         match known {
             Some(version) => Ok(version),
-            None => Ok(self.get().await?.map_or(RulesVersion::LATEST, |topics| topics.version)),
+            None => RulesVersion::of_new_pipeline(&self.client).await,
         }
     }
 
@@ -200,7 +209,10 @@ impl TopicManager {
                 Err(error) => return Err(error.into()),
             }
         }
-        let version = self.version_of(&found)?;
+        if found.is_empty() {
+            return Ok(Err(missing));
+        }
+        let version = self.version_of(&found).await?;
         let mut found = found.into_iter();
         Ok(match found.next().zip(found.next()) {
             Some((events, rejected)) if missing.is_empty() => Ok(Topics { events, rejected, version }),
@@ -210,20 +222,20 @@ impl TopicManager {
 
     /// Finds the version of the rules, and remembers it for topics that have to be created again. The first
     /// topic counts. If another program has created it, the others show whether there was a pipeline before.
-    fn version_of(&self, topics: &[TopicDescription]) -> Result<RulesVersion, TopicsError> {
-        let mut known = self.version.lock();
-        let Some(first) = topics.first() else { return Ok(known.unwrap_or(RulesVersion::LATEST)) };
+    async fn version_of(&self, topics: &[TopicDescription]) -> Result<RulesVersion, TopicsError> {
+        let known = *self.version.lock();
+        let has_key = topics.first().is_some_and(|first| first.configs.contains_key(DEDUP_KEY));
         let keys = topics.iter().filter_map(|topic| topic.configs.get(DEDUP_KEY));
         let versions = keys.map(|key| RulesVersion::find(key)).collect::<Result<Vec<_>, _>>();
         let found = versions.map_err(TopicsError::Later)?.into_iter().flatten().next();
-        let version = match (found, *known) {
+        let version = match (found, known) {
             (Some(found), _) => found,
             (None, Some(known)) => known,
             // The key was set to something else, as only an older installation needs.
-            (None, None) if first.configs.contains_key(DEDUP_KEY) => RulesVersion::V1,
-            (None, None) => RulesVersion::LATEST,
+            (None, None) if has_key => RulesVersion::V1,
+            (None, None) => RulesVersion::of_new_pipeline(&self.client).await?,
         };
-        *known = Some(version);
+        *self.version.lock() = Some(version);
         Ok(version)
     }
 
@@ -316,7 +328,7 @@ impl TopicManager {
     }
 
     async fn create(&self) -> Result<(), Error> {
-        let version = self.version.lock().unwrap_or(RulesVersion::LATEST);
+        let version = self.known_or_new_version().await?;
         for name in TOPICS {
             let topic =
                 NewTopic::new(name).partitions(self.partitions).config(DEDUP_KEY, version.dedup_key());

@@ -1,10 +1,23 @@
 //! Opens data directories of earlier releases. `released/` has those of every release that introduced a format,
 //! killed in the middle of its work, and the responses that clients of that release got.
 
-use crate::common::http::{get, request};
-use crate::common::{Dev, wait_for};
+use crate::common::http::{get, post, request};
+use crate::common::{Dev, Gateway, wait_for};
 use std::path::Path;
 use std::process::Command;
+
+/// The release had not compacted its topic yet.
+const FLAGS: [&str; 5] = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
+
+/// Returns a directory whose `data` has the contents of the archive.
+fn unpack(archive: &Path) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    std::fs::create_dir(dir.path().join("data")).expect("a directory");
+    let unpacked =
+        Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path().join("data")).status();
+    assert!(unpacked.expect("tar runs").success());
+    dir
+}
 
 /// Reads the same data as `released/make`, in the same format.
 fn responses(dev: &Dev) -> String {
@@ -97,14 +110,7 @@ fn data_of_earlier_releases_opens_completely() {
         releases += 1;
         let stored = std::fs::read_to_string(format!("{release}.txt")).expect("the answers of that release");
         let (expected, totals) = stored.split_once("totals\n").expect("the totals come last");
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        std::fs::create_dir(dir.path().join("data")).expect("a directory");
-        let unpacked =
-            Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path().join("data")).status();
-        assert!(unpacked.expect("tar runs").success());
-        // The release had not compacted its topic yet.
-        let flags = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
-        let dev = Dev::start_on(dir, 3, &flags);
+        let dev = Dev::start_on(unpack(&archive), 3, &FLAGS);
         let warnings = upgrade(&dev, ["645cf40", "a741b83"].iter().any(|early| release.ends_with(early)));
         if release.ends_with("aef29e5") {
             assert!(warnings.contains("packed: compression.type=lz4"), "{warnings}");
@@ -121,4 +127,29 @@ fn data_of_earlier_releases_opens_completely() {
         assert_eq!(found["aggregations"], totals["aggregations"], "{release}");
     }
     assert!(releases >= 1);
+}
+
+#[test]
+fn a_new_pipeline_has_the_rules_of_the_previous_release_while_a_rollback_is_possible() {
+    if !crate::common::installed(&["tar", "gzip"]) {
+        return;
+    }
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/bbe54b1.tar.gz");
+    // A running pipeline would create its deleted topics again, with the version that they had.
+    let dev = Dev::start_on(unpack(&archive), 3, &[&FLAGS[..], &["--ingest-store", "none"]].concat());
+    let key_of_new_pipeline = || {
+        for topic in ["ingest.events", "ingest.rejected", "ingest.dlq"] {
+            dev.ok(&["topic", "delete", topic]);
+        }
+        wait_for("all nodes to forget the topics", || {
+            (1..=3).all(|node| get(&dev.http(node), "/v1/topics/ingest.dlq").status == 404)
+        });
+        let gateway = Gateway::start(&dev.bootstrap());
+        wait_for("an event", || post(&gateway.address, "/api/events", r#"{"amount":1}"#).status == 200);
+        get(&gateway.address, "/v1/topics/ingest.events").expect(200)["configs"]["dedup.key"].take()
+    };
+    dev.wait_in_sync();
+    assert_eq!(key_of_new_pipeline(), "header:ingest-id-3");
+    wait_for("the upgrade", || dev.run(&["cluster", "upgrade"]).status.success());
+    assert_eq!(key_of_new_pipeline(), "header:ingest-id-4");
 }

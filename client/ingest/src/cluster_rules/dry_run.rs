@@ -111,7 +111,7 @@ pub fn run(
         };
         let (current, new) = run_schema_work(compile).await.map_err(RulesError::Invalid)?;
         let Some(accepted) = describe(client, EVENTS, false).await? else { return Ok(report) };
-        let version = RulesVersion::of_events(&accepted).map_err(RulesError::Unavailable)?;
+        let version = RulesVersion::of_events(client, &accepted).await.map_err(RulesError::Unavailable)?;
         let rejected = describe(client, REJECTED, false).await?;
         let mut events = Vec::new();
         for topic in [Some(&accepted), rejected.as_ref()].into_iter().flatten() {

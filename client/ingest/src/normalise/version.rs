@@ -3,14 +3,18 @@
 //! A version decides what is found in an event, and which events are the same. An installation keeps its
 //! version, because its stores would count an event that is sent again under a new identity. All gateways have
 //! to agree on it, so it is a part of the topic `ingest.events`: its `dedup.key` names the header in which
-//! gateways write the identity, and each version has its own header. New topics get the latest version.
+//! gateways write the identity, and each version has its own header. New topics get the latest version that
+//! every node knows.
 //!
 //! An upgrade and a backup keep that setting, and every release can store it. A key in each gateway's configuration
-//! would have to be kept equal by hand, and a new topic key would leave a new installation with old rules until
-//! `cluster upgrade`. The key of a record that a gateway wrote is the event's identity in every version.
+//! would have to be kept equal by hand. The key of a record that a gateway wrote is the event's identity in every
+//! version.
 
 use std::fmt;
-use strandline_client::TopicDescription;
+use strandline_client::{Client, Error, TopicDescription};
+
+/// From this metadata version on, no node can run a release that refuses version 4.
+const METADATA_VERSION_OF_V4: u32 = 15;
 
 /// A version of the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,7 +33,7 @@ pub enum RulesVersion {
 }
 
 impl RulesVersion {
-    /// The version of new installations.
+    /// The newest version.
     pub const LATEST: Self = RulesVersion::V4;
     /// Every version.
     pub const ALL: [Self; 4] = [RulesVersion::V1, RulesVersion::V2, RulesVersion::V3, RulesVersion::V4];
@@ -66,14 +70,25 @@ impl RulesVersion {
         }
     }
 
+    /// Finds the version for a new pipeline. During a rolling upgrade and after a rollback, the gateways of the previous
+    /// release must be able to use it.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn of_new_pipeline(client: &Client) -> Result<Self, Error> {
+        let used = client.admin().metadata_version_in_use().await?;
+        let is_upgraded = used.is_some_and(|used| used >= METADATA_VERSION_OF_V4);
+        Ok(if is_upgraded { RulesVersion::V4 } else { RulesVersion::V3 })
+    }
+
     /// Finds the version by the topic `ingest.events` alone, for programs other than gateways.
     ///
     /// # Errors
-    /// As [`find`](Self::find).
-    pub fn of_events(topic: &TopicDescription) -> Result<Self, String> {
+    /// As [`find`](Self::find) and [`of_new_pipeline`](Self::of_new_pipeline).
+    pub async fn of_events(client: &Client, topic: &TopicDescription) -> Result<Self, String> {
         match topic.configs.get("dedup.key") {
             Some(key) => Ok(Self::find(key)?.unwrap_or(RulesVersion::V1)),
-            None => Ok(Self::LATEST),
+            None => Self::of_new_pipeline(client).await.map_err(|error| error.to_string()),
         }
     }
 

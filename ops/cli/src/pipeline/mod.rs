@@ -96,7 +96,7 @@ pub async fn pipeline_rules(
             None
         }
     };
-    let version = RulesVersion::of_events(events).map_err(Failure::usage)?;
+    let version = RulesVersion::of_events(client, events).await.map_err(Failure::usage)?;
     let document = topic.history().document(revision.unwrap_or(0));
     if document.schemas.iter().any(|rule| rule.topic.is_none()) {
         out.remark("warning: the schemas of the rules are not checked; only POST /api/events checks them");
