@@ -141,6 +141,11 @@ pub(super) fn row_in(headers: &[Header]) -> Option<u64> {
     header(headers, ROW)?.parse().ok()
 }
 
+/// The identity of the rejected event in a record. Equal rows stay apart, so that each can be resubmitted.
+pub(super) fn rejection_id(value: &[u8], headers: &[Header], tenant: &Tenant) -> EventId {
+    EventId::of(value).within(tenant).of_row(row_in(headers).unwrap_or(0))
+}
+
 /// Adds the upload that a record belongs to.
 pub(super) fn with_upload(record: Record, upload: Option<String>) -> Record {
     upload.into_iter().fold(record, |record, upload| record.header(UPLOAD, upload))
@@ -207,7 +212,7 @@ pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Optio
         let tenant = tenant_in(&record.headers).ok().flatten().unwrap_or_default();
         let reason = header(&record.headers, REASON).unwrap_or_else(|| "rejected".into());
         let verdict = Verdict::Rejected { client: header(&record.headers, CLIENT), reason };
-        let id = EventId::of(value.as_bytes()).within(&tenant);
+        let id = rejection_id(value.as_bytes(), &record.headers, &tenant);
         (tenant, id, verdict, &*value)
     } else if let Some((tenant, event, original)) = own(&value) {
         let tenant = tenant.or_else(|| tenant_in(&record.headers).ok()?).unwrap_or_default();
@@ -222,7 +227,7 @@ pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Optio
             }
             (tenant, Err(rejection)) => {
                 let reason = without_nul(&rejection.to_string());
-                let id = EventId::of(record.value.as_deref().unwrap_or_default()).within(&tenant);
+                let id = rejection_id(record.value.as_deref().unwrap_or_default(), &record.headers, &tenant);
                 (tenant, id, Verdict::Rejected { reason, client: rejection.client }, &*value)
             }
         }

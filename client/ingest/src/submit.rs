@@ -177,13 +177,22 @@ impl Options {
     }
 }
 
-/// The events of a request, with the tenant and the result of [`Ingest::judge`] for each.
+/// The result of [`Ingest::judge`], with one element for each event.
+struct Judgement {
+    tenants: Vec<Tenant>,
+    found: Vec<CheckedEvent>,
+    /// The number among equal rows. Empty unless the events are identified as rows.
+    row_numbers: Vec<u64>,
+}
+
+/// The events of a request, with their [`Judgement`].
 struct JudgedRequest<'a> {
     rules: &'a ActiveRules,
     events: &'a [&'a RawValue],
     options: &'a Options,
     tenants: &'a [Tenant],
     found: &'a [CheckedEvent],
+    row_numbers: &'a [u64],
 }
 
 impl JudgedRequest<'_> {
@@ -205,9 +214,8 @@ impl JudgedRequest<'_> {
                 if let Some(delivery) = self.options.delivery_of(at) {
                     record = record.header(record::DELIVERY, delivery);
                 }
-                // Equal rejected rows are one record, which stands for the first of them.
-                if self.options.has_rows(self.rules) {
-                    record = record.header(record::ROW, "0");
+                if let Some(number) = self.row_numbers.get(at) {
+                    record = record.header(record::ROW, number.to_string());
                 }
             }
         }
@@ -233,7 +241,7 @@ impl Ingest {
         rules: &ActiveRules,
         events: &[&RawValue],
         options: &Options,
-    ) -> Result<(Vec<Tenant>, Vec<CheckedEvent>), SubmitError> {
+    ) -> Result<Judgement, SubmitError> {
         let wall_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
@@ -241,30 +249,43 @@ impl Ingest {
         let mut all = Vec::new();
         let mut lines = BTreeMap::new();
         let mut rows = RowCounter::default();
+        let mut row_numbers = Vec::new();
         for (at, original) in events.iter().enumerate() {
             let name = || format!("{:016x}-{at}", *request);
-            let (tenant, found) = if options.has_rows(rules) {
-                identify_row(rules, original.get(), wall_ms, &options.sender, 0, name)
+            let text = original.get();
+            let (tenant, (id, found)) = if options.has_rows(rules) {
+                identify_row(rules, text, wall_ms, &options.sender, 0, name)
             } else {
-                identify(rules, original.get(), wall_ms, &options.sender, options.delivery_of(at), name)
+                identify(rules, text, wall_ms, &options.sender, options.delivery_of(at), name)
             };
+            let number = match &found {
+                Ok(found) if found.row.is_some() => rows.add(found),
+                Ok(found) if found.is_log_line => {
+                    *lines.entry(id).and_modify(|earlier| *earlier += 1).or_insert(0)
+                }
+                // This includes a row without a time and an id, which a schema may still reject.
+                _ if options.has_rows(rules) => rows.add_rejected(rules, text),
+                _ => 0,
+            };
+            if options.has_rows(rules) {
+                row_numbers.push(number);
+            }
             tenants.push(tenant);
             all.push(match found {
-                (_, Ok(found)) if found.row.is_some() => {
-                    let number = rows.add(&found);
+                Ok(found) if number > 0 => {
                     let found = found.after_equal_ones(number);
                     (found.id(), Ok(found))
                 }
-                (id, Ok(found)) if found.is_log_line => {
-                    let found = found
-                        .after_equal_ones(*lines.entry(id).and_modify(|earlier| *earlier += 1).or_insert(0));
-                    (found.id(), Ok(found))
-                }
-                other => other,
+                found => (id, found),
             });
         }
         self.check_schemas(&rules.in_force.schema_checks, events, &mut all).await?;
-        Ok((tenants, all))
+        for ((id, found), number) in all.iter_mut().zip(&row_numbers) {
+            if found.is_err() {
+                *id = id.of_row(*number);
+            }
+        }
+        Ok(Judgement { tenants, found: all, row_numbers })
     }
 
     /// Finds the outcome that [`submit`](Self::submit) would have, apart from quotas, and writes no event.
@@ -279,7 +300,7 @@ impl Ingest {
             // The check of the schemas needs a store.
             self.topics.ensure().await?;
         }
-        let (tenants, found) = self.judge(&rules, events, options).await?;
+        let Judgement { tenants, found, .. } = self.judge(&rules, events, options).await?;
         let lookups =
             tenants.iter().zip(&found).map(|(tenant, (id, found))| lookup(tenant, *id, found)).collect();
         let rows = match store {
@@ -315,14 +336,20 @@ impl Ingest {
             budget.wait(self.topics.ensure()).await??;
         }
         let rules = budget.wait(self.rules()).await??;
-        let (tenants, found) = self.judge(&rules, events, &options).await?;
+        let Judgement { tenants, found, row_numbers } = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
         let limits = &rules.in_force.document.tenants;
         let admitted_ms =
             self.quotas.admit(limits, &tenants, store.as_deref(), || self.client.now_ms()).await?;
 
-        let request =
-            JudgedRequest { rules: &rules, events, options: &options, tenants: &tenants, found: &found };
+        let request = JudgedRequest {
+            rules: &rules,
+            events,
+            options: &options,
+            tenants: &tenants,
+            found: &found,
+            row_numbers: &row_numbers,
+        };
         let identities: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
         let mut written =
             budget.write(self.write_events(&identities, &|at, suffix| request.record(at, suffix))).await??;

@@ -18,7 +18,7 @@ impl Pipeline {
         let node = SingleNode::start(&[]);
         let key = format!("dedup.key=header:ingest-id-{version}");
         for topic in ["ingest.events", "ingest.rejected", "ingest.dlq"] {
-            node.cli.ok(&["topic", "create", topic, "--config", &key]);
+            node.cli.ok(&["topic", "create", topic, "--partitions=1", "--config", &key]);
         }
         let pipeline = Pipeline { gateway: Gateway::start(&node.cli.bootstrap), node };
         pipeline.wait_for_sum(0.0);
@@ -110,6 +110,43 @@ fn resubmitted_rows_stay_apart_and_are_the_rows_of_their_file() {
     post(address, "/api/events/resubmit", r#"{"all":true}"#).expect(200);
     pipeline.wait_for_sum(6.0);
     assert_eq!(pipeline.post(file)["duplicates"], 2);
+}
+
+#[test]
+fn rejected_rows_count_after_a_resubmission_as_if_they_had_been_accepted() {
+    let fares = "Date,Text,Amount\n01/15/24,Bus,1\n01/15/24,Bus,1\n01/15/24,BUS,1.0\n";
+    // The third row is a copy, and the fourth has an identity of its own.
+    let order = "Order ID,Date,Item,Amount\n7,01/15/24,Cap,10\n7,01/15/24,Mug,10\n7,01/15/24,Cap,10\n7,01/15/24,Pen,100\n";
+    let of_other_schema = "Date,Type,Amount\n2024-01-15,toll,1000\n2024-01-15,toll,1000\n";
+    for is_produced in [false, true] {
+        let pipeline = Pipeline::start(4);
+        let address = &pipeline.gateway.address;
+        let set_rules = |document: Value| {
+            post(address, "/api/rules", &json!({ "merge": true, "document": document }).to_string())
+                .expect(200);
+        };
+        set_rules(json!({ "schemas": [{ "metric": "toll", "schema": { "required": ["road"] } }] }));
+        assert_eq!(pipeline.post(of_other_schema)["failed"], 2);
+        // The second upload must add nothing.
+        for file in [fares, order, fares, order] {
+            if is_produced {
+                assert_eq!(pipeline.node.cli.produce(&["ingest.events"], file).status.code(), Some(8));
+            } else {
+                assert_eq!(pipeline.post(file)["processed"], 0);
+            }
+        }
+        // The store has read the rejected rows once it has this one, because each topic has one partition.
+        pipeline.produce("Date,Amount\n2024-01-15,0.5\n");
+        pipeline.wait_for_sum(0.5);
+
+        set_rules(json!({ "schemas": [], "rules": { "time_formats": ["%m/%d/%y"] } }));
+        let counts = post(address, "/api/events/resubmit", r#"{"all":true}"#).expect(200);
+        assert_eq!(counts["resubmitted"], 8, "produced: {is_produced}, {counts}");
+        pipeline.wait_for_sum(2123.5);
+        for (file, rows) in [(fares, 3), (order, 4), (of_other_schema, 2)] {
+            assert_eq!(pipeline.post(file)["duplicates"], rows, "{file}");
+        }
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::scope::scope;
 use super::{MountedPipeline, complete_store, of_store, pipeline};
 use crate::normalise::EventId;
 use crate::pipeline::Ingest;
-use crate::record::{EVENTS, REJECTED};
+use crate::record::{EVENTS, REJECTED, rejection_id};
 use crate::resubmit::{Counts, Outcome, Outcomes, RejectedRecords, STEP};
 use crate::store::{EventFilter, EventLookup, Status, StoredEvent};
 use crate::tenant::Tenant;
@@ -226,7 +226,7 @@ async fn fetch(ingest: &Ingest, mut rows: Vec<StoredEvent>) -> Result<RejectedRe
         // After a truncation or a deletion, another record may have this offset.
         let found = page.iter().find(is_it);
         if let Some(record) = found.filter(|record| {
-            EventId::of(record.value.as_deref().unwrap_or_default()).within(&row.tenant) == row.id
+            rejection_id(record.value.as_deref().unwrap_or_default(), &record.headers, &row.tenant) == row.id
         }) {
             rejects.insert(row.id, record.clone());
         }

@@ -142,6 +142,16 @@ impl EventId {
         )
     }
 
+    /// The id of a rejected row, if this is the id of its text and it has this `number` among equal rows. Like
+    /// [`within`](Self::within), it uses a byte that no UTF-8 text has.
+    #[must_use]
+    pub fn of_row(self, number: u64) -> Self {
+        if number == 0 {
+            return self;
+        }
+        EventId::of(&[&[254][..], &number.to_be_bytes(), &self.0].concat())
+    }
+
     /// Parses the 64 hexadecimal digits of the [`Display`](fmt::Display) form, in either case.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 64 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {

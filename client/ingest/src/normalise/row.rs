@@ -10,8 +10,8 @@
 
 use super::columns::UNUSED;
 use super::event_time::time_of_day;
-use super::fields::{Fields, Value, is_alike, letters};
-use super::{Amount, EventId, NormalisedEvent, composed, format_time, time};
+use super::fields::{Fields, Value, letters};
+use super::{Amount, EventId, NormalisedEvent, Rules, composed, format_time, time};
 use jiff::fmt::strtime;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -32,6 +32,14 @@ pub struct TableRow {
     pub is_identified_by_cells: bool,
 }
 
+/// The same facts about a row whose values the rules cannot read.
+pub(super) struct RejectedRow {
+    /// Digest of all cells.
+    pub(super) cells: EventId,
+    /// For a row with an id: that id, and the digest of the cells that will be a part of its identity.
+    pub(super) identity: Option<(String, EventId)>,
+}
+
 /// Numbers the rows of one table that have the same identity.
 #[derive(Debug, Default)]
 pub struct RowCounter {
@@ -46,20 +54,28 @@ impl RowCounter {
         if !row.has_id || found.is_log_line {
             return self.count(key_of(found.id()));
         }
-        // The id shows that a row which is equal in every cell is a copy.
-        let id = found.id();
-        let copy = key_of((id, row.cells));
+        self.add_with_id(key_of(found.id()), row.cells)
+    }
+
+    /// Adds a row that the rules reject, and returns the number that it would have if they could read its values. After
+    /// a resubmission, it is therefore the same event as in a later upload of its file.
+    pub fn add_rejected(&mut self, rules: &Rules, text: &str) -> u64 {
+        match rules.describe_rejected_row(text) {
+            Ok(RejectedRow { cells, identity: Some(identity) }) => self.add_with_id(key_of(identity), cells),
+            Ok(RejectedRow { cells, identity: None }) => self.count(key_of(cells)),
+            Err(_) => self.count(key_of(text)),
+        }
+    }
+
+    /// Numbers the different rows of one identity. The id shows that a row which is equal in every cell is a copy.
+    fn add_with_id(&mut self, identity: u64, cells: EventId) -> u64 {
+        let copy = key_of((identity, cells));
         let number = match self.get(copy) {
             Some(number) => number,
-            None => self.count(key_of(id)),
+            None => self.count(identity),
         };
         self.insert(copy, number);
         number
-    }
-
-    /// Adds a row that the rules reject, and returns the number of rows above it that have the same text.
-    pub fn add_rejected(&mut self, text: &str) -> u64 {
-        self.count(key_of(text))
     }
 
     fn count(&mut self, key: u64) -> u64 {
@@ -86,12 +102,11 @@ fn key_of(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Digest of the cells that are not blank, whatever their order and the spelling of their names. The cells with the
-/// names in `read` are left out, because the event has their values in a canonical form.
-pub(super) fn digest_of_cells(row: &Fields<'_>, read: &[&str]) -> EventId {
+/// Digest of the chosen cells that are not blank, whatever their order and the spelling of their names.
+pub(super) fn digest_of_cells(row: &Fields<'_>, is_chosen: &dyn Fn(&str) -> bool) -> EventId {
     let mut cells = Vec::new();
     for (name, json) in row.iter() {
-        if read.iter().any(|read| is_alike(read, name)) {
+        if !is_chosen(name) {
             continue;
         }
         let value = match Value::of(json) {
@@ -159,7 +174,7 @@ fn clock(cell: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ColumnChoice, Columns, Rules, RulesConfig};
+    use super::super::{ColumnChoice, Columns, RulesConfig};
     use super::*;
     use std::collections::BTreeSet;
     use strandline_input::Decimals;
@@ -224,6 +239,6 @@ mod tests {
         let row = Fields::parse(r#"{"Text":"a  b","amount":1,"Rest (unused)":"1,50","On":"4.3.2024 0:01"}"#)
             .unwrap();
         let expected = br#"[["on","2024-3-4 T60000"],["rest","1.5"],["text","a b"]]"#;
-        assert_eq!(digest_of_cells(&row, &["amount"]), EventId::of(expected));
+        assert_eq!(digest_of_cells(&row, &|name| name != "amount"), EventId::of(expected));
     }
 }

@@ -13,7 +13,7 @@ use super::name;
 use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
 use super::path;
-use super::row::{self, TableRow};
+use super::row::{self, RejectedRow, TableRow};
 use super::rules_config::{RulesConfig, VersionedNames};
 use super::time;
 use super::version::RulesVersion;
@@ -208,7 +208,10 @@ impl Rules {
                 // The same row in the file of another day is another event.
                 return Ok(found);
             }
-            let cells = row::digest_of_cells(event.outer, &event.read_names()?);
+            // The event has the values of the other cells in a canonical form.
+            let read = event.read_names()?;
+            let cells =
+                row::digest_of_cells(event.outer, &|name| !read.iter().any(|read| is_alike(read, name)));
             let has_id = id.is_some();
             // The cells take the place of the whole text where the id is not enough.
             let is_identified_by_cells = !has_id || found.own_id != id;
@@ -217,6 +220,24 @@ impl Rules {
             }
             found.row = Some(TableRow { cells, has_id, is_identified_by_cells });
             Ok(found)
+        })
+    }
+
+    /// Finds the cells that [`identify_row`](Self::identify_row) would use, without reading their values.
+    pub(super) fn describe_rejected_row(&self, text: &str) -> Result<RejectedRow, Rejection> {
+        self.check_size(text)?;
+        self.with_reader(text, |event| {
+            let cells = row::digest_of_cells(event.outer, &|_| true);
+            let Some(id) = event.own_id()? else { return Ok(RejectedRow { cells, identity: None }) };
+            let (time, _) = event.pick_time()?;
+            let is_id_enough = time.is_some() && !event.is_vague(event.pick_amount()?.is_some(), true)?;
+            if !is_id_enough {
+                return Ok(RejectedRow { cells, identity: Some((id, cells)) });
+            }
+            let read = event.read_names()?;
+            let parts =
+                row::digest_of_cells(event.outer, &|name| read.iter().any(|read| is_alike(read, name)));
+            Ok(RejectedRow { cells, identity: Some((id, parts)) })
         })
     }
 

@@ -70,7 +70,7 @@ impl<'r> Upload<'r> {
         if is_row {
             let earlier = match &stored {
                 Ok(found) => self.rows.add(found),
-                Err(_) => self.rows.add_rejected(&text),
+                Err(_) => self.rows.add_rejected(rules, &text),
             };
             stored = stored.map(|found| found.after_equal_ones(earlier));
             record = record.header(ROW, earlier.to_string());
