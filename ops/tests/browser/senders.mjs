@@ -98,6 +98,14 @@ try {
   await page.getByLabel("One event or an array").waitFor();
 
   await page.goto(`${http}/#/ingest?tab=uploads`);
+  const payments = ["usd", "jpy", "usd", "usd", "usd", "u\u202esd"].map((currency, day) => `2024-01-1${day},49,${currency},note ${day},<b>x</b>\n`);
+  await upload("payments.csv", Buffer.from(`Date,Amount,Currency,Note,<i>Tag</i>\n${payments.join("")}`));
+  await button("Dry run").click();
+  const unread = page.getByRole("list", { name: "Columns that are not read" });
+  await unread.waitFor();
+  assert.deepEqual(await unread.getByRole("listitem").allTextContents(), ["Currency “usd”, “jpy”, “u⟨U+202E⟩sd”", "Note many values", "<i>Tag</i> “<b>x</b>”"]);
+  await pictures(page, shots, "unread-columns");
+
   await upload("fees.csv", Buffer.from("client,Net,date\nMüller,40,2024-01-15\n", "latin1"));
   await button("Dry run").click();
   await page.getByRole("alert").getByText("choose its encoding in this form").waitFor();
@@ -105,6 +113,7 @@ try {
   await page.getByLabel("Column of the amount").fill("Net");
   await button("Dry run").click();
   await page.getByText(/amount “Net”.*Sum: 40/).waitFor();
+  assert.equal(await unread.count(), 0, "each column is read");
   await pictures(page, shots, "dry-run");
   const answer = page.waitForResponse((response) => response.request().method() === "POST" && response.url().includes("/api/events"));
   await button("Submit").click();

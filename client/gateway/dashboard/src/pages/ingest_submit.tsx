@@ -1,9 +1,10 @@
 // The form for submitting events, with the outcome of each.
 
-import { useRef, useState } from "react";
+import { Fragment, useRef, useState } from "react";
 import { Problem, query, request } from "../api";
+import type { IngestUnreadColumn } from "../openapi";
 import type { IngestAnswer, IngestResult } from "../types";
-import { Badge, Field, Panel, ProblemMessage, type Tone } from "../ui";
+import { Badge, Excerpt, Field, Panel, ProblemMessage, type Tone } from "../ui";
 
 const EXAMPLES: [string, string][] = [
   ["Nested, with the amount as a string", '{"source":"client_A","payload":{"metric":"purchase","amount":"1200","timestamp":"2024/01/01"}}'],
@@ -47,6 +48,22 @@ function Result({ result }: { result: IngestResult }) {
       <td className="reason">{result.reason ?? event?.timestamp ?? ""}</td>
       <td className="mono extra" title={result.id}>{result.id.slice(0, 12)}</td>
     </tr>
+  );
+}
+
+function UnreadColumns({ columns }: { columns: IngestUnreadColumn[] }) {
+  return (
+    <div className="note unread-columns">
+      <p><Badge tone="warn">not read</Badge> A sign, a currency or a quantity in these columns does not change the amount:</p>
+      <ul aria-label="Columns that are not read">
+        {columns.map(({ name, values }, index) => (
+          <li key={index}>
+            <strong><bdi><Excerpt text={name} /></bdi></strong>{" "}
+            {values === undefined ? <span className="muted">many values</span> : values.map((value, at) => <Fragment key={at}>{at > 0 && ", "}“<bdi><Excerpt text={value} /></bdi>”</Fragment>)}
+          </li>
+        ))}
+      </ul>
+    </div>
   );
 }
 
@@ -144,6 +161,7 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
                   Columns: {Object.entries(answer.columns).map(([part, name]) => (name === null ? `no ${part}` : `${part} “${name}”`)).join(", ")}. Sum: {JSON.stringify(answer.sum)}
                 </p>
               )}
+              {answer.unreadColumns !== undefined && <UnreadColumns columns={answer.unreadColumns} />}
               {answer.hint !== undefined && <p className="note">{answer.hint}</p>}
               <div className="scroll">
                 <table>
