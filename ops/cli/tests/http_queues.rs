@@ -450,3 +450,61 @@ fn requests_at_the_same_time_send_each_letter_once() {
     }
     assert_eq!(waiting_letters(&worker, ""), [0, 2]);
 }
+
+#[test]
+fn the_documented_permissions_settle_single_letters() {
+    let cluster = SecuredNode::start();
+    cluster.admin(&["queue", "create", "mail", "senders", "--partitions=1"]);
+    let admin = Worker::logged_in(&cluster, "admin", ADMIN_PASSWORD);
+    kill_jobs(&admin, 3);
+    cluster.add_user("ann", "x");
+    let ann = Worker::logged_in(&cluster, "ann", "x");
+    let allow = |operation: &str, resource: &str| {
+        cluster.admin(&["acl", "add", "--user=ann", "--allow", operation, resource]);
+    };
+    let settle = |path: &str| ann.send("POST", &format!("{LETTERS}/{path}"), "");
+
+    allow("describe-configs", "--group=senders");
+    allow("describe", "--topic=mail");
+    allow("read", "--topic=dlq.senders");
+    allow("read", "--group=senders.redrive");
+    wait_for("the list", || ann.get(LETTERS).status == 200);
+    refused(settle("0/1/discard"), 403, "access-denied", "senders.redrive");
+    allow("alter-configs", "--group=senders.redrive");
+    wait_for("the permission to discard", || settle("0/1/discard?dryRun=true").status == 200);
+    settle("0/1/discard").expect(200);
+    refused(settle("0/2/redrive"), 403, "access-denied", "topic mail");
+    allow("write", "--topic=mail");
+    wait_for("the redrive", || settle("0/2/redrive").status == 204);
+    assert_eq!(waiting_letters(&ann, ""), [0]);
+    assert_eq!(sent_again(&admin, 3), [2]);
+}
+
+#[test]
+fn a_mirror_follows_the_decisions_about_letters_and_makes_none_before_its_promotion() {
+    let (east, primary) = start(1, &[]);
+    kill_jobs(&primary, 4);
+    let settle = |worker: &Worker, path: &str| worker.send("POST", &format!("{LETTERS}/{path}"), "");
+    settle(&primary, "0/2/discard").expect(200);
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
+    let mirror = Worker::at(west.http(1));
+    let wait_for_letters = |offsets: &[u64]| {
+        wait_for("the mirror to follow", || {
+            mirror.get(LETTERS).status == 200 && waiting_letters(&mirror, "") == offsets
+        });
+    };
+    wait_for_letters(&[0, 1, 3]);
+
+    for path in ["0/1/discard?dryRun=true", "0/1/discard", "0/1/redrive"] {
+        refused(settle(&mirror, path), 409, "conflict", "read-only copy");
+    }
+    assert_eq!(settle(&primary, "0/3/redrive").status, 204);
+    wait_for_letters(&[0, 1]);
+    wait_for("the job", || sent_again(&mirror, 4) == [3]);
+
+    west.ok(&["mirror", "promote", "--yes"]);
+    settle(&mirror, "0/1/discard").expect(200);
+    west.ok(&["queue", "redrive", "senders"]);
+    assert_eq!(sent_again(&mirror, 4), [3, 0]);
+}

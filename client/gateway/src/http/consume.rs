@@ -253,7 +253,8 @@ pub(super) fn page_bytes(app: &App, memory: &Reservation) -> u32 {
     memory.room().min(share).clamp(1, PAGE_BYTES) as u32
 }
 
-/// Decodes the records of a page, if the request asks for that. Those that do not fit into the response are left for the next one.
+/// Decodes the records of a page, if the request asks for that. Those that do not fit into the response are left for
+/// the next one.
 async fn decode(app: &App, params: &ConsumeParams, page: &mut Page) -> Result<Vec<DecodedRecord>, Problem> {
     let chosen = PartDecoders { key: params.key_decoder, value: params.value_decoder };
     if !params.decode && chosen.is_empty() {

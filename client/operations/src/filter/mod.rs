@@ -4,7 +4,8 @@
 //! acme "two words" key:user- header.source=web value.total>=12.5 value.lines.sku~^A\d+$
 //! ```
 //!
-//! A record matches if all terms do. A key or value that names a schema or has a chosen decoder is compared as its decoded JSON.
+//! A record matches if all terms do. A key or value that names a schema or has a chosen decoder is compared as its
+//! decoded JSON.
 //!
 //! Invariant: a record is rejected without parsing only if parsing would reject it too. JSON can write every character
 //! as an escape, so the absence of a text from the bytes proves nothing by itself.

@@ -117,7 +117,8 @@ pub fn is_of_queue(letter: &ConsumerRecord, topic: &str, group: &str) -> bool {
     header(letter, "group") == Some(group) && source(letter).is_none_or(|(tp, _)| *tp.topic == *topic)
 }
 
-/// Fails unless a position has a waiting letter of one of the plan's queues. Changes nothing.
+/// Fails unless a position has a waiting letter of one of the plan's queues, which this cluster may settle. Changes
+/// nothing.
 pub async fn check_letter(
     client: &Client,
     plan: &RedrivePlan,
@@ -126,7 +127,8 @@ pub async fn check_letter(
     let RedrivePlan { group, dead_letter_topic, targets, .. } = plan;
     let (partition, offset) = position;
     let tp = TopicPartition::new(dead_letter_topic.as_str(), partition);
-    if !WaitingLetters::fetch(&client.admin(), group, dead_letter_topic).await?.contains(position) {
+    let admin = client.admin();
+    if !WaitingLetters::fetch(&admin, group, dead_letter_topic).await?.contains(position) {
         let message =
             format!("no letter waits at offset {offset} of {tp}; it may be redriven or discarded already");
         return Err(OperationError::new(Refused, message));
@@ -135,6 +137,13 @@ pub async fn check_letter(
     if !letter.is_some_and(|letter| targets.iter().any(|topic| is_of_queue(&letter, &topic.name, group))) {
         let message = format!("offset {offset} of {tp} has no dead letter of this queue");
         return Err(OperationError::new(Refused, message));
+    }
+    // A link stops copying progress that has advanced here, so a promotion would repeat the primary's redrives.
+    if admin.is_copied_topic(dead_letter_topic).await? {
+        let message = format!("topic {dead_letter_topic} is a read-only copy of another cluster's");
+        return Err(
+            OperationError::new(Refused, message).hint("redrive or discard the letter in that cluster")
+        );
     }
     Ok(())
 }

@@ -44,6 +44,7 @@ const ARGUMENTS: &[(&str, &str)] = &[
 /// Commands that fail in this cluster, which lacks their object. The tests of their subjects have successful dry runs.
 const WITHOUT_OBJECT: &[&str] =
     &["cluster replace-node", "config import", "ingest webhooks", "migrate", "mirror", "queue run", "txn"];
+const LETTERS: &str = "/v1/queues/t/workers/dead-letters";
 
 /// Two nodes with a topic `t`, and one of everything that can be deleted.
 fn start() -> Dev {
@@ -56,7 +57,9 @@ fn start() -> Dev {
     cli.ok(&words("topic delete new"));
     for line in [
         "group reset g --topic t --to earliest --create",
+        "topic create dlq.workers --partitions 1 --config errors.deadletterqueue.group.enable=true",
         "queue create t workers",
+        "queue reject t workers --partition 1 --offset 2",
         "cluster settings set log.retention.ms=30d",
         "acl add --user alice --topic other --allow read",
     ] {
@@ -66,6 +69,7 @@ fn start() -> Dev {
     post(&dev.http(1), "/subjects/t/versions", r#"{"schema":"\"long\""}"#).expect(200);
     let event = r#"{"client":"1","metric":"1","amount":1,"date":"2024-01-01"}"#;
     wait_for("an event", || post(&dev.http(1), "/api/events", event).status == 200);
+    wait_for("a dead letter", || get(&dev.http(1), LETTERS).json()["letters"][0]["offset"] == 0);
     dev
 }
 
@@ -80,6 +84,7 @@ fn state(dev: &Dev) -> Vec<String> {
     let mut add = |list: &Value, member: &str| state.extend(items(list).map(|item| item[member].to_string()));
     add(&get(&http, "/v1/topics/t").json()["partitions"], "replicas");
     add(&get(&http, "/v1/queues/t/workers").json()["partitions"], "startOffset");
+    add(&get(&http, LETTERS).json()["letters"], "offset");
     add(&cli.json(&words("cluster settings list")), "value");
     let status = cli.json(&words("cluster status"));
     add(&status["brokers"], "draining");
@@ -173,6 +178,7 @@ fn walk_routes(dev: &Dev) -> Vec<String> {
             "{topic}" | "{subject}" => "t",
             "{group}" if route.starts_with("/v1/queues") => "workers",
             "{group}" => "g",
+            "{partition}" | "{offset}" if route.contains("/dead-letters/") => "0",
             _ if part.starts_with('{') => "1",
             _ => part,
         });
@@ -209,9 +215,8 @@ fn walk_routes(dev: &Dev) -> Vec<String> {
                 check(!(is_own && deletes) || WITHOUT_RECORDS.contains(&route.as_str()), "has no dry run");
                 continue;
             }
-            // This cluster has neither a webhook nor a dead letter. Their own tests have successful dry runs.
-            let mut has_run =
-                route.starts_with("/api/webhooks") || route.contains("/dead-letters/{partition}");
+            // This cluster has no webhook. Their own tests have successful dry runs.
+            let mut has_run = route.starts_with("/api/webhooks");
             for parameter in parameters {
                 let is_flag = parameter["schema"]["type"].to_string().contains("boolean");
                 let other = match parameter["name"].as_str().unwrap() {
