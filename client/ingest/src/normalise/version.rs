@@ -70,8 +70,8 @@ impl RulesVersion {
         }
     }
 
-    /// Finds the version for a new pipeline. During a rolling upgrade and after a rollback, the gateways of the previous
-    /// release must be able to use it.
+    /// Finds the version for a new pipeline. During a rolling upgrade and after a rollback, the gateways of the
+    /// previous release must be able to use it.
     ///
     /// # Errors
     /// If no node responds.
