@@ -7,3 +7,4 @@ mod json_schema;
 mod matrix;
 mod protobuf;
 mod typed;
+mod typed_shapes;

@@ -6,7 +6,7 @@
 //! 1. A value that the type rejects is offered in its other forms, even if serde has discarded the error.
 //! 2. A Protobuf field gets its other name if the type knows only that.
 //! 3. If a rejected value has been dropped together with a flattened `Option`, the read fails.
-//! 4. Decimal types accept an `f64`, and byte buffers accept base64, each with a wrong result. They get the exact form.
+//! 4. A type that accepts the JSON form with a wrong result gets the [exact](super::exact) form.
 //!
 //! The steps rely on which errors occur, and never on what their messages say.
 
@@ -14,16 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 
+use super::Value;
 use super::error::{Error, Rejection, logged};
+use super::exact::make_exact;
 use super::forms::Form;
 use super::observer::{BLANK, Observer, Outcome};
-use super::plan::{Address, Blank, Open, Plan, Question};
-use super::reader::{Reader, survives_as_number};
-use super::{NumberKind, Value};
+use super::plan::{Blank, Open, Plan, Question};
+use super::reader::Reader;
 use crate::DataError;
 
-/// Most fields of listed records that step 4 checks singly, because the records may be different variants.
-const SINGLE_CHECKS_MAX: usize = 16;
 /// Most errors of an untagged enum's variants that a message explains.
 const EXPLANATIONS_MAX: usize = 8;
 
@@ -125,8 +124,13 @@ impl<'a> Search<'a> {
                  read the part without #[serde(flatten)]"
             ));
         }
-        self.make_exact(&outcome);
-        Ok(())
+        make_exact(&mut self.observer, &outcome).map_err(|node| {
+            let path = self.observer.outline.path(node);
+            format!(
+                "at {path}: the record is too large to check which form of this value the type needs; read it without \
+                 serde's flatten, tag and untagged, or split the record"
+            )
+        })
     }
 
     /// Alternates steps 1 and 2, because each can lead the type to further values.
@@ -223,35 +227,19 @@ impl<'a> Search<'a> {
             Form::OFFERS.into_iter().filter(|form| *form == Form::Json || form.of(node.content()).is_some());
         let mut offers: Vec<Offer> = forms.clone().map(Offer::of).collect();
         if matches!(node.value, Value::Branch(branch) if branch.is_tagged || branch.other.is_some()) {
-            let first = offers.len();
             offers.extend(forms.map(|form| Offer { form, is_retagged: true }));
-            // Without the tag, a variant for the union's string would take the base64.
-            if matches!(node.content(), Value::Bytes(_)) {
-                offers.swap(first, first + 1);
-            }
         }
         offers
     }
 
     fn offer(&mut self, node: usize, offer: Offer) {
-        self.set_form(&[node], offer.form);
+        self.observer.set_form(&[node], offer.form);
         let address = self.observer.outline.nodes[node].address();
         let retagged = &mut self.observer.edit().retagged;
         if offer.is_retagged {
             retagged.insert(address);
         } else {
             retagged.remove(&address);
-        }
-    }
-
-    fn set_form(&mut self, nodes: &[usize], form: Form) {
-        for node in nodes {
-            let content = self.observer.outline.nodes[*node].content();
-            let forms = &mut self.observer.edit().forms;
-            match form.of(content) {
-                Some(value) => forms.insert(Address::of(content), value),
-                None => forms.remove(&Address::of(content)),
-            };
         }
     }
 
@@ -309,14 +297,18 @@ impl<'a> Search<'a> {
             if let Open::Name(address) = open
                 && let Some(node) = outline.find(*address)
             {
-                fields.entry(outline.nodes[node].place).or_insert(node);
+                // In a list, a variant without this field has stored null or a default.
+                let value = outline.nodes[node].value;
+                let rank = (matches!(value, Value::Null), is_default(value), node);
+                let best = fields.entry(outline.nodes[node].place).or_insert(rank);
+                *best = rank.min(*best);
             }
         }
+        let fields: Vec<usize> = fields.into_values().map(|(_, _, node)| node).collect();
         if fields.is_empty() {
             return false;
         }
-        let json_names =
-            fields.values().filter_map(|node| outline.nodes[*node].field()?.json_name.as_deref());
+        let json_names = fields.iter().filter_map(|node| outline.nodes[*node].field()?.json_name.as_deref());
         let json_names: BTreeSet<&str> = json_names.collect();
         let misses_json_name = outcome
             .rejections
@@ -332,7 +324,7 @@ impl<'a> Search<'a> {
             return false;
         }
         let mut has_changed = false;
-        for node in fields.into_values() {
+        for node in fields {
             if self.observer.may_improve(outcome) {
                 has_changed |= self.choose_name(node, outcome.has_failed() && !has_changed);
             }
@@ -462,105 +454,6 @@ impl<'a> Search<'a> {
                 return true;
             }
             ancestor = self.observer.outline.nodes[parent].parent;
-        }
-        false
-    }
-
-    /// Step 4: gives the exact form to types that accept two forms of a value.
-    fn make_exact(&mut self, outcome: &Outcome) {
-        let outline = &self.observer.outline;
-        let mut places: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for open in &outcome.open {
-            if let Open::Form(address) = open
-                && let Some(node) = outline.find(*address)
-            {
-                places.entry(outline.nodes[node].place).or_default().push(node);
-            }
-        }
-        let mut singles = Vec::new();
-        for mut nodes in places.into_values() {
-            nodes.dedup();
-            let has_changed = self.try_exact(&nodes, outcome);
-            if !has_changed && nodes.len() > 1 && self.observer.outline.nodes[nodes[0]].field().is_some() {
-                singles.extend(nodes);
-            }
-        }
-        for node in singles.into_iter().take(SINGLE_CHECKS_MAX) {
-            self.try_exact(&[node], outcome);
-        }
-    }
-
-    /// Gives nodes of one place their exact form if the type needs it, and returns whether it does.
-    fn try_exact(&mut self, nodes: &[usize], outcome: &Outcome) -> bool {
-        if !self.observer.may_improve(outcome) {
-            return false;
-        }
-        let outline = &self.observer.outline;
-        let is_long = |node: &usize| match outline.nodes[*node].content() {
-            Value::Number(text, _) | Value::Coarse(text, _) => !survives_as_number(text),
-            _ => false,
-        };
-        let long: Vec<usize> = nodes.iter().copied().filter(is_long).collect();
-        let content = outline.nodes[nodes[0]].content();
-        let is_decimal = matches!(content, Value::Number(_, NumberKind::Decimal));
-        let test = match content {
-            Value::Record(_) | Value::Map(_) => return self.try_without_tag(nodes),
-            Value::Bytes(_) => return self.try_octets(nodes, outcome),
-            _ if is_decimal || !long.is_empty() => Form::Digits,
-            // The digits survive in an `f64`, so only a type that expands its binary value needs them.
-            _ => Form::ExactNumber,
-        };
-        if !self.read_as(nodes, test).resembles(outcome) {
-            return false;
-        }
-        if self.read_as(nodes, Form::Listed).resembles(outcome) {
-            // A type that accepts anything gets the JSON form, unless that would lose the digits of a decimal.
-            if is_decimal {
-                self.set_form(&long, Form::Text);
-            }
-        } else if test == Form::Digits || self.read_as(nodes, Form::Digits).resembles(outcome) {
-            self.set_form(nodes, Form::Digits);
-        }
-        true
-    }
-
-    /// Gives bytes as octets to a type that accepts them, which may be a later variant of an untagged enum.
-    fn try_octets(&mut self, nodes: &[usize], outcome: &Outcome) -> bool {
-        let octets = self.read_as(nodes, Form::Native);
-        if octets.has_failed() {
-            return false;
-        }
-        // A list of strings is rejected, unless a type accepts anything or the bytes are dropped.
-        let listed = self.read_as(nodes, Form::Listed);
-        if listed.resembles(&octets) {
-            return octets.resembles(outcome);
-        }
-        self.set_form(nodes, Form::Native);
-        true
-    }
-
-    /// Reads the record once with another form for some nodes.
-    fn read_as(&mut self, nodes: &[usize], form: Form) -> Outcome {
-        self.set_form(nodes, form);
-        let outcome = self.observer.read();
-        self.set_form(nodes, Form::Json);
-        outcome
-    }
-
-    /// Removes the tag of a union's record if a struct without required fields ignores the tag, and all behind it.
-    fn try_without_tag(&mut self, nodes: &[usize]) -> bool {
-        let fields = self.observer.outline.children(nodes[0]);
-        if fields.iter().any(|field| self.observer.is_read(*field)) {
-            return false;
-        }
-        for node in nodes {
-            self.offer(*node, Offer { form: Form::Json, is_retagged: true });
-        }
-        if fields.iter().any(|field| self.observer.is_read(*field)) {
-            return true;
-        }
-        for node in nodes {
-            self.offer(*node, Offer::JSON);
         }
         false
     }

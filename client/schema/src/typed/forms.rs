@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::reader::{INTEGER_DIGITS_MAX, without_excess_zeros};
+use super::reader::{INTEGER_DIGITS_MAX, survives_as_number, without_excess_zeros};
 use super::{Member, NumberKind, Value};
 use crate::avro::scaled_integer;
 
@@ -15,6 +15,8 @@ pub(super) enum Form {
     /// The stored number of a time or a symbol, the parts of a duration, the octets of bytes, or a number like `5.00`
     /// as an integer.
     Native,
+    /// A number as an `f64`, even for a type that describes itself as a decimal.
+    Float,
     /// A number as a string if the encoder accepts that, or 16 bytes as a UUID.
     Text,
     /// Any number as a string for a decimal type.
@@ -23,11 +25,13 @@ pub(super) enum Form {
     ExactNumber,
     /// A list whose only item is the value as text. Only a type that accepts any value accepts it beside the JSON form.
     Listed,
+    /// The digits of a number as bytes. A `String` accepts them, and a decimal type does not.
+    Utf8,
 }
 
 impl Form {
     /// The forms to offer in turn while a type rejects a value.
-    pub(super) const OFFERS: [Form; 3] = [Form::Json, Form::Native, Form::Text];
+    pub(super) const OFFERS: [Form; 4] = [Form::Json, Form::Native, Form::Text, Form::Float];
 
     /// Returns the value in this form, unless it has no such form or this is the JSON form.
     pub(super) fn of<'a>(self, value: &'a Value<'a>) -> Option<Value<'a>> {
@@ -50,6 +54,10 @@ impl Form {
                 Form::Digits => Some(text(without_excess_zeros(digits))),
                 Form::ExactNumber => Some(Value::Record(vec![Member::new(EXACT_NUMBER, text(digits))])),
                 Form::Listed => Some(Value::List(vec![text(digits)])),
+                Form::Utf8 => Some(Value::Utf8(digits)),
+                Form::Float if digits.contains(['.', 'e', 'E']) && survives_as_number(digits) => {
+                    digits.parse().ok().map(Value::Float)
+                }
                 _ => None,
             },
             _ => None,

@@ -9,6 +9,8 @@
 
 mod attempt;
 mod error;
+mod exact;
+mod excerpt;
 mod forms;
 mod key;
 mod observer;
@@ -139,7 +141,9 @@ pub(crate) enum Value<'a> {
     Branch(Box<Branch<'a>>),
     /// Bytes as a list of numbers. Like the following variants, it comes from [`attempt`], and not from a decoder.
     Octets(&'a [u8]),
-    /// NaN or an infinity as a number.
+    /// A text as bytes.
+    Utf8(&'a str),
+    /// A number that is never offered as text.
     Float(f64),
     Blank(plan::Blank),
 }

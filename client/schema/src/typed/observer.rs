@@ -2,17 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde::de::Error as _;
 
 use super::Value;
 use super::error::{Error, Rejection, logged};
+use super::forms::Form;
 use super::outline::Outline;
-use super::plan::{Blank, Open, Plan, Question};
+use super::plan::{Address, Blank, Open, Plan, Question};
 use super::reader::Reader;
 
 /// Most reads of a record while the type fails.
 const READS_TO_REPAIR: usize = 4096;
-/// Most reads of a record while the type succeeds. Values that remain unchecked keep their JSON form.
+/// Most reads of a large record while the type succeeds.
 const READS_TO_CHECK: usize = 512;
+/// The number of values that further reads may offer, which suffices for all checks of a small record.
+const SPARE_VISITS: usize = 1 << 22;
 /// Most items of a list that are tried one by one.
 const SHORT_LIST: usize = 8;
 
@@ -82,7 +88,16 @@ impl<'a> Observer<'a> {
     }
 
     fn has_reads(&self) -> bool {
-        if self.is_failing { self.repairs < READS_TO_REPAIR } else { self.checks < READS_TO_CHECK }
+        if self.is_failing {
+            self.repairs < READS_TO_REPAIR
+        } else {
+            self.checks < self.visits_to_check() / self.outline.nodes.len()
+        }
+    }
+
+    /// Returns how many values the checks of a successful read may offer.
+    pub(super) fn visits_to_check(&self) -> usize {
+        self.outline.nodes.len().saturating_mul(READS_TO_CHECK).saturating_add(SPARE_VISITS)
     }
 
     /// Returns the plan in order to change it.
@@ -98,8 +113,31 @@ impl<'a> Observer<'a> {
             self.checks += 1;
         }
         let reader = Reader::new(self.outline.nodes[0].value, &self.plan);
-        let (result, rejections) = logged(|| (self.read)(reader));
+        // A type may rely on the schema, and panic at a form that the record's JSON never has.
+        let (result, rejections) = logged(|| {
+            catch_unwind(AssertUnwindSafe(|| (self.read)(reader)))
+                .unwrap_or_else(|_| Err(Error::custom("the type has panicked")))
+        });
         Outcome { error: result.err(), rejections, open: self.plan.open.take() }
+    }
+
+    pub(super) fn set_form(&mut self, nodes: &[usize], form: Form) {
+        for node in nodes {
+            let content = self.outline.nodes[*node].content();
+            let forms = &mut self.edit().forms;
+            match form.of(content) {
+                Some(value) => forms.insert(Address::of(content), value),
+                None => forms.remove(&Address::of(content)),
+            };
+        }
+    }
+
+    /// Reads the record once with another form for some nodes.
+    pub(super) fn read_as(&mut self, nodes: &[usize], form: Form) -> Outcome {
+        self.set_form(nodes, form);
+        let outcome = self.read();
+        self.set_form(nodes, Form::Json);
+        outcome
     }
 
     pub(super) fn ask(&mut self, question: Question) -> Outcome {
@@ -257,7 +295,7 @@ fn rejections_of(value: &Value) -> Vec<Rejection> {
         Value::Number(text, _) | Value::Coarse(text, _) => {
             let integer = text.parse().map(Rejection::Integer);
             let float = text.parse().map(|number: f64| Rejection::Float(number.to_bits()));
-            integer.into_iter().chain(float).collect()
+            integer.into_iter().chain(float).chain([Rejection::of_text(text)]).collect()
         }
         Value::Float(number) => vec![Rejection::Float(number.to_bits())],
         Value::List(_) | Value::Octets(_) => vec![Rejection::List],

@@ -111,7 +111,13 @@ impl<'a> Outline<'a> {
     }
 
     pub(super) fn children(&self, node: usize) -> Vec<usize> {
-        self.subtree(node).filter(|part| self.nodes[*part].parent == Some(node)).collect()
+        let mut children = Vec::new();
+        let mut child = node + 1;
+        while child < self.nodes[node].end {
+            children.push(child);
+            child = self.nodes[child].end;
+        }
+        children
     }
 
     /// Returns all nodes at the place of this node.

@@ -1,6 +1,6 @@
 //! How one read departs from the record's JSON form.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::{Deserializer, Visitor};
@@ -32,6 +32,12 @@ pub(super) struct Plan<'a> {
     pub renamed: BTreeSet<Address>,
     /// A read with a question serves only to observe the type. Its result is never returned.
     pub question: Option<Question>,
+    /// The runs of entries that an [excerpt](super::excerpt) hides: the first value and the length of each.
+    pub hidden: BTreeMap<Address, usize>,
+    /// Runs that replace or add to those of `hidden`.
+    pub revealed: Vec<(Address, usize)>,
+    /// The work of all reads, as a number of offered values.
+    pub visits: Cell<usize>,
     /// The reader's notes of choices that the type has left open.
     pub open: RefCell<Vec<Open>>,
 }
@@ -75,6 +81,7 @@ impl<'a> Plan<'a> {
     /// Returns the value to offer in the place of `value`.
     #[inline]
     pub(super) fn offered<'v>(&'v self, value: &'v Value<'v>) -> &'v Value<'v> {
+        self.visits.set(self.visits.get() + weight(value));
         if let Some(question) = &self.question
             && let Some(blank) = question.blank_for(Address::of(value))
         {
@@ -84,6 +91,19 @@ impl<'a> Plan<'a> {
             return value;
         }
         self.forms.get(&Address::of(value)).unwrap_or(value)
+    }
+
+    /// Returns the number of hidden entries that begin with this value.
+    #[inline]
+    pub(super) fn hidden_from(&self, value: &Value) -> usize {
+        if self.hidden.is_empty() {
+            return 0;
+        }
+        let address = Address::of(value);
+        match self.revealed.iter().find(|(start, _)| *start == address) {
+            Some((_, length)) => *length,
+            None => self.hidden.get(&address).copied().unwrap_or(0),
+        }
     }
 
     /// Whether the value of a union is offered as an object whose only member has the name of the branch.
@@ -104,6 +124,18 @@ impl<'a> Plan<'a> {
     pub(super) fn note(&self, open: Open) {
         self.open.borrow_mut().push(open);
     }
+}
+
+/// Returns the cost of reading a value without its parts. A long text counts as several values.
+#[inline]
+fn weight(value: &Value) -> usize {
+    const BYTES_PER_VISIT: usize = 256;
+    let length = match value {
+        Value::Text(text) => text.len(),
+        Value::Bytes(bytes) => bytes.bytes.len(),
+        _ => 0,
+    };
+    1 + length / BYTES_PER_VISIT
 }
 
 impl Question {

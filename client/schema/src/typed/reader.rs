@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use serde::de::value::{BorrowedStrDeserializer, SeqDeserializer};
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, MapAccess,
-    SeqAccess, VariantAccess, Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, Expected, IntoDeserializer,
+    MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 use serde::forward_to_deserialize_any;
 use uuid::Uuid;
@@ -28,31 +28,15 @@ const SHORT_INTEGER_DIGITS: usize = 19;
 /// Most digits that `rust_decimal` always holds.
 const SHORT_DECIMAL_DIGITS: usize = 28;
 
-/// The types that ask for any value, and whose needs are known. Recognizing them saves further reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Target {
-    /// `serde_json::Value`.
-    Json,
-    /// A type with `Decimal` in its name, as in the crates `rust_decimal` and `bigdecimal`.
-    Decimal,
-    Other,
+/// Whether a visitor builds a `serde_json::Value`, which needs no checks. `TypeId` would need a `'static` type.
+fn builds_json<'de, V: Visitor<'de>>() -> bool {
+    type_name::<V::Value>() == type_name::<serde_json::Value>()
 }
 
-impl Target {
-    /// `TypeId` would need a `'static` type, and a dependency on each crate.
-    fn of<T>() -> Target {
-        Target::named(type_name::<T>())
-    }
-
-    fn named(name: &str) -> Target {
-        if name == type_name::<serde_json::Value>() {
-            Target::Json
-        } else if name.rsplit(':').next().is_some_and(|name| name.contains("Decimal")) {
-            Target::Decimal
-        } else {
-            Target::Other
-        }
-    }
+/// Whether a visitor describes itself as a decimal. Nothing else tells an application's decimal type from a type that
+/// keeps numbers and strings apart, and programs rely on this rule.
+fn expects_decimal(visitor: &dyn Expected) -> bool {
+    visitor.to_string().to_ascii_lowercase().contains("decimal")
 }
 
 #[derive(Clone, Copy)]
@@ -80,28 +64,34 @@ impl<'de> Reader<'de> {
     }
 
     /// Notes that the type has not asked for the form which it gets.
-    fn note_open_form(self, target: Target) {
-        if target != Target::Json {
+    fn note_open_form(self, is_json: bool) {
+        if !is_json {
             self.plan.note(Open::Form(Address::of(self.value)));
         }
     }
 
     /// Returns the text of a number for a type that does not ask for a form, if the type is to get text.
-    fn number_as_text(self, text: &'de str, kind: NumberKind, target: fn() -> Target) -> Option<&'de str> {
+    fn number_as_text(
+        self,
+        text: &'de str,
+        kind: NumberKind,
+        visitor: &dyn Expected,
+        is_json: bool,
+    ) -> Option<&'de str> {
         let is_short_integer = text.len() < SHORT_INTEGER_DIGITS && !text.contains(['.', 'e', 'E']);
         if is_short_integer && kind != NumberKind::Decimal {
             return None;
         }
-        match target() {
-            Target::Decimal => Some(without_excess_zeros(text)),
-            Target::Json if kind == NumberKind::Decimal && !survives_as_number(text) => Some(text),
-            target => {
-                if text.parse::<i64>().is_err() && text.parse::<u64>().is_err() {
-                    self.note_open_form(target);
-                }
-                None
-            }
+        if is_json {
+            return (kind == NumberKind::Decimal && !survives_as_number(text)).then_some(text);
         }
+        if expects_decimal(visitor) {
+            return Some(without_excess_zeros(text));
+        }
+        if text.parse::<i64>().is_err() && text.parse::<u64>().is_err() {
+            self.note_open_form(is_json);
+        }
+        None
     }
 
     /// Returns the name of a member: its name in JSON if the type knows only that, and otherwise the schema's.
@@ -259,13 +249,13 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             Value::Bool(value) => visitor.visit_bool(*value),
             Value::Text(text) => visitor.visit_borrowed_str(text),
             Value::Number(text, kind) | Value::Coarse(text, kind) => {
-                match self.number_as_text(text, *kind, Target::of::<V::Value>) {
+                match self.number_as_text(text, *kind, &visitor, builds_json::<V>()) {
                     Some(text) => visitor.visit_borrowed_str(text),
                     None => visit_number(text, visitor),
                 }
             }
             Value::Bytes(bytes) => {
-                self.note_open_form(Target::of::<V::Value>());
+                self.note_open_form(builds_json::<V>());
                 visitor.visit_borrowed_str(bytes.base64())
             }
             Value::NonFinite(_) | Value::Named { .. } | Value::Duration { .. } => {
@@ -273,17 +263,17 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             }
             Value::List(items) => self.visit_items(items, visitor),
             Value::Map(members) | Value::Record(members) => {
-                let is_json = type_name::<V::Value>() == type_name::<serde_json::Value>();
-                self.visit_members(members, if is_json { Some(&[]) } else { None }, visitor)
+                self.visit_members(members, if builds_json::<V>() { Some(&[]) } else { None }, visitor)
             }
             Value::Branch(branch) if self.plan.shows_tag(self.value, branch) => {
                 if matches!(branch.member.value, Value::Record(_)) && branch.is_tagged {
-                    self.note_open_form(Target::of::<V::Value>());
+                    self.note_open_form(builds_json::<V>());
                 }
                 self.visit_members(slice::from_ref(&branch.member), None, visitor)
             }
             Value::Branch(_) => self.bare().deserialize_any(visitor),
             Value::Octets(bytes) => visit_all(bytes.iter().copied(), visitor),
+            Value::Utf8(text) => visitor.visit_borrowed_bytes(text.as_bytes()),
             Value::Float(number) => visitor.visit_f64(*number),
             Value::Blank(blank) => blank.visit(visitor),
         }
@@ -458,6 +448,9 @@ impl<'de> SeqAccess<'de> for Items<'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        if let Some(next) = self.items.get(self.taken) {
+            self.taken += self.parent.plan.hidden_from(next);
+        }
         let index = self.taken;
         let Some(value) = self.items.get(index) else { return Ok(None) };
         self.taken += 1;
@@ -484,6 +477,8 @@ struct Members<'de> {
 impl<'de> Members<'de> {
     /// Moves to the next entry, and returns its key.
     fn advance(&mut self) -> Option<&'de str> {
+        let rest = self.rest.as_slice();
+        self.rest = rest[self.parent.plan.hidden_from(&rest.first()?.value)..].iter();
         if let Some(question) = &self.parent.plan.question
             && let Some(name) = self.advance_for(question)
         {

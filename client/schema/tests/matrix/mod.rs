@@ -3,7 +3,7 @@
 
 mod cases;
 mod samples;
-mod sdk;
+pub mod sdk;
 pub mod types;
 
 use std::collections::BTreeMap;

@@ -78,8 +78,15 @@ enum Source {
 ///
 /// * A flattened `Option` is `None` if a parser refuses a text in it, such as a string that is no date, or if it
 ///   rejects only a zero or an empty value. Within an untagged enum, it can be `None` for other mismatches too.
-/// * Behind these attributes, the reader checks a few hundred fields of a record. In a list whose variants have
-///   different types for one field, it checks 16 items. Further decimal types get an `f64`, and byte buffers base64.
+/// * The reader checks at least 512 times whether a part was dropped or a Protobuf name was missed, and far more often
+///   in a small record. More than a thousand members with untagged enums can use up these checks.
+/// * The variants in one list must agree on a Protobuf field's name, and on whether a field is an untagged enum.
+/// * Behind these attributes, an application's own type that accepts numbers and strings gets a `double` or a JSON
+///   `number` as an `f64` if that has the same digits.
+///
+/// Behind these attributes, each fraction and each value of bytes takes further reads of a part of the record. They
+/// offer other forms of the value, so `Deserialize` should have no side effects. If thousands of such values can only
+/// be read together, as in a list that checks its length, the call fails.
 ///
 /// A `serde_json::Value` gets the same JSON as `Codec::decode` returns, except that a decimal which an `f64` would
 /// alter is a string.
