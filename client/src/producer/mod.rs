@@ -486,6 +486,4 @@ impl Drop for StopAccepting<'_> {
 }
 
 #[cfg(test)]
-mod careless_tests;
-#[cfg(test)]
 mod tests;

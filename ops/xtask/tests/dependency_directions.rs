@@ -193,7 +193,8 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("rand::random", &["node/src/env/mod.rs"]),
     ("rand::rng()", &["node/src/env/mod.rs"]),
     ("Uuid::new_v4", &[]),
-    ("std::env::var", &["client/src/settings.rs"]),
+    // The second reads a variable of proxies, as hyper does. Its client never runs in the simulation.
+    ("std::env::var", &["client/src/settings.rs", "client/http/src/lib.rs"]),
     ("futures::select!", &[]),
     ("cfg(sim)", &[]),
     ("feature = \"sim\"", &[]),

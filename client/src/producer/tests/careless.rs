@@ -1,10 +1,7 @@
 //! Programs that drop handles, leave sinks idle, and park or cancel calls.
 
-use super::tests::{nowhere, with_topic};
 use super::*;
-use crate::mock::{Broker, Fault};
 use futures::{FutureExt, SinkExt};
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);

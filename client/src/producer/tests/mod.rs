@@ -1,6 +1,8 @@
 //! Producers that cannot reach a broker, or that talk to one in memory. No call hangs, and each result is
 //! definite where it can be.
 
+mod careless;
+
 use super::*;
 use crate::metadata::{PartitionDescription, TopicDescription};
 use crate::mock::{Broker, Fault};
@@ -11,7 +13,7 @@ use strandline_record::TopicId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(super) fn nowhere() -> Client {
+fn nowhere() -> Client {
     let connector: crate::Connector = Arc::new(|_| {
         Box::pin(async { Err(io::Error::new(io::ErrorKind::ConnectionRefused, "no network here")) })
     });
@@ -20,7 +22,7 @@ pub(super) fn nowhere() -> Client {
 }
 
 /// Stores a topic as if it had been looked up before the cluster became unreachable.
-pub(super) fn with_topic(producer: &Producer) {
+fn with_topic(producer: &Producer) {
     let partition = PartitionDescription {
         partition: 0,
         leader: Some(1),
