@@ -163,8 +163,10 @@ fn a_plan_says_that_the_first_acl_closes_an_open_resource() {
 fn pruning_spares_a_running_application_unless_it_is_confirmed() {
     let objects = "topics: [jobs.orders, jobs.totals, jobs.idle, jobs.own.a]\n\
                    schemas: [{subject: jobs.orders-value, type: avro, text: '\"int\"'}]\n\
-                   queues: [{group: jobs.senders, topics: [jobs.mail]}]";
-    let acls = "{user: job, topic: [jobs.totals, jobs.idle], group: 'jobs.*', allow: read}";
+                   queues: [{group: jobs.senders, topics: [jobs.mail]}]\n\
+                   quotas: [{user: job, consumer_byte_rate: 1MB}]";
+    let acls = "{user: job, topic: [jobs.totals, jobs.idle], group: 'jobs.*', allow: read}, \
+                {user: job, group: jobs.private, deny: read}, {user: ann, topic: [jobs.totals, jobs.idle], deny: read}";
     let cluster = start(objects, acls);
     let mut consume = cluster.cli().command(&["consume", "jobs.totals", "--group", "jobs.readers"]);
     consume.env("STRANDLINE_USER", "job").env("STRANDLINE_PASSWORD", PASSWORD);
@@ -178,7 +180,12 @@ fn pruning_spares_a_running_application_unless_it_is_confirmed() {
     let spared = apply(&cluster, "admin", file, &["--prune"], 0);
     assert_says(
         &spared,
-        &["delete topic jobs.idle", "delete acl allow job read on topic jobs.idle", "made 2 changes"],
+        &[
+            "delete topic jobs.idle",
+            "delete acl allow job read on topic jobs.idle",
+            "made 3 changes",
+            "except for",
+        ],
     );
     assert_says(
         &spared,
@@ -186,6 +193,18 @@ fn pruning_spares_a_running_application_unless_it_is_confirmed() {
     );
 
     assert_says(&spared, &["queue jobs.senders is not pruned", "topic jobs.mail is not pruned"]);
+
+    // Without these, the spared objects would give more than before.
+    let limits = [
+        "deny job read on group jobs.private is not pruned",
+        "deny ann read on topic jobs.totals is not pruned",
+        "quota user \"job\" is not pruned",
+    ];
+    assert_says(&spared, &limits);
+    assert_says(&apply(&cluster, "admin", file, &["--prune", "--dry-run"], 8), &["that only --yes prunes"]);
+    let document: Value =
+        serde_json::from_slice(&run(&cluster, "admin", file, &["--prune", "--json"]).stdout).unwrap();
+    assert_eq!(document["matches"], false);
 
     let confirmed = apply(&cluster, "admin", file, &["--prune", "--yes"], 0);
     assert_says(&confirmed, &["delete queue jobs.senders", "delete topic jobs.mail"]);

@@ -124,10 +124,16 @@ fn a_directory_with_strimzis_resources_is_applied_and_pruned_as_one_file() {
     cli.ok(&["topic", "create", "shop.old"]);
     assert_says(&cli.ok(&["apply", path, "--prune"]), &["delete topic shop.old", "made 1 change"]);
 
+    std::fs::write(directory.path().join("more.yaml.j2"), "topics: [shop.more]").unwrap();
+    cli.refuses(&["apply", path, "--prune", "--yes"], "", 2, &["more.yaml.j2 is skipped"]);
+
     let paused = "{apiVersion: kafka.strimzi.io/v1, kind: KafkaUser, \
                   metadata: {name: shop.a, annotations: {strimzi.io/pause-reconciliation: 'true'}}}";
     assert_says(&apply(cli, &format!("prefixes: [shop.]\n---\n{paused}"), &["--prune"], 2), &["is skipped"]);
     for rule in ["topic: shop.*.events", "topic: a, host: 192.0.2.0/24"] {
-        apply(cli, &format!("acls: [{{user: a, allow: read, {rule}}}]"), &["--check"], 2);
+        // A cluster may have such a rule from an earlier release, and then accepts the file.
+        let text = format!("acls: [{{user: a, allow: read, {rule}}}]");
+        assert_says(&apply(cli, &text, &["--check"], 0), &["warning: ", "a run fails unless"]);
+        apply(cli, &text, &[], 2);
     }
 }

@@ -3,7 +3,7 @@
 use super::declaration::Prefixes;
 use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
-use super::plan::{Action, Change, Comparison, Plan};
+use super::plan::{Action, Change, Comparison, Plan, SparedObject};
 use super::state::ClusterState;
 use super::usage::Usage;
 use crate::commands::acl::unknown_user_note;
@@ -139,12 +139,17 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
     Ok(())
 }
 
-/// Checks all rules as those of a cluster that lacks them.
-pub fn check(rules: &BTreeMap<AccessRule, Location>) -> Result<(), Failure> {
-    for (rule, location) in rules {
-        check_names(rule).map_err(|rejection| location.rejected(rejection))?;
+/// Returns a warning for each rule that a node would refuse to add. It is no error, because a cluster may have the
+/// rule from an earlier release.
+pub fn check(rules: &BTreeMap<AccessRule, Location>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for bundle in bundled(rules.keys()) {
+        if let Err(rejection) = check_names(&bundle[0]) {
+            let message = rules[&bundle[0]].rejected(rejection).message;
+            warnings.push(format!("{message}; a run fails unless the cluster already has this ACL"));
+        }
     }
-    Ok(())
+    warnings
 }
 
 /// Makes a node's checks of a new rule. They depend on its names, and on whether it is for topics.
@@ -181,6 +186,8 @@ pub async fn prune(
     let mut remaining: Vec<&AccessRule> = file.acls.keys().collect();
     remaining.extend(cluster.acls.iter().filter(|rule| !is_within(rule, pruned)));
     surplus.sort_by_key(|rules| !rules[0].allow);
+    // The principals of the spared rules that allow something.
+    let mut still_allowed = Vec::new();
     for rules in surplus {
         let name = describe(&rules);
         if rules[0].allow && rules[0].principal == own_principal {
@@ -191,15 +198,33 @@ pub async fn prune(
                  ({ALLOW_EVERYONE}); declare another ACL for it, or use `strandline acl remove`"
             ));
         } else if let Some(group) = rules.iter().find_map(|rule| usage.dependent_of(rule)) {
-            plan.spare(
-                format_args!("the ACL `{name}`"),
-                format_args!("the members of group {group} may need it"),
-            );
+            plan.spare("acl", &name, format_args!("the members of group {group} may need it"));
+            still_allowed.push(rules[0].principal.clone());
+        } else if limits_spared_access(&rules[0], &still_allowed, &plan.spared) {
+            plan.spare("acl", &name, "it limits a user, an ACL, a topic or a group that stays");
         } else {
             plan.changes.push(Change::new(Action::Delete, "acl", &name, Operation::RemoveAcls(rules)));
         }
     }
     Ok(())
+}
+
+/// Whether removing the rule would give access that neither the cluster nor the file gives, because other objects
+/// are spared.
+fn limits_spared_access(rule: &AccessRule, still_allowed: &[String], spared: &[SparedObject]) -> bool {
+    if rule.allow {
+        return false;
+    }
+    let shares_users = |principal: &str| {
+        rule.principal == principal || rule.principal == EVERYBODY || principal == EVERYBODY
+    };
+    let is_limited = |object: &SparedObject| match object.kind {
+        "user" => shares_users(&format!("User:{}", object.name)),
+        "topic" => applies_to(rule, ResourceType::Topic, &object.name),
+        "queue" | "group" => applies_to(rule, ResourceType::Group, &object.name),
+        _ => false,
+    };
+    still_allowed.iter().any(|principal| shares_users(principal)) || spared.iter().any(is_limited)
 }
 
 /// Whether a node opens the resources without ACLs to all users.
@@ -230,7 +255,7 @@ fn covers(wide: &AccessRule, narrow: &AccessRule) -> bool {
     wide.name == "*" || (!narrow.prefixed && wide.name == narrow.name)
 }
 
-/// Whether all names that a rule protects are within the prefixes. The owner of a resource decides who may use it.
+/// Whether the name or the prefix of a rule is within the prefixes. The owner of a resource decides who may use it.
 fn is_within(rule: &AccessRule, prefixes: &Prefixes) -> bool {
     if rule.resource == ResourceType::Cluster {
         prefixes.cover_everything()

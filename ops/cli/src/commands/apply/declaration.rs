@@ -1,7 +1,7 @@
 //! The content of all files of a run, after all checks that need no cluster.
 
 use super::document::{Fields, Location, Node, Value};
-use super::files::{Document, Files};
+use super::files::{Document, Files, SkippedFile};
 use super::foreign::gitops;
 use super::foreign::strimzi::{self, Resource};
 use super::{acls, cluster_settings, groups, quotas, schemas, topics, users};
@@ -12,7 +12,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use strandline_client::AccessRule;
 
-const SECTIONS: [&str; 10] = [
+/// The keys at the top of a file.
+pub const SECTIONS: [&str; 10] = [
     "prefixes",
     "exempt_prefixes",
     "cluster_settings",
@@ -42,8 +43,8 @@ pub struct Declaration {
     pub(super) quotas: BTreeMap<String, quotas::DeclaredQuota>,
     /// Topics that are neither changed nor pruned.
     pub(super) unmanaged_topics: BTreeSet<String>,
-    /// A user whose resource is not applied, so that the files do not say which ACLs it should keep.
-    pub(super) unmanaged_user: Option<Location>,
+    /// Set if a skipped part of the files may declare objects that `--prune` would delete.
+    pub(super) prune_refusal: Option<Failure>,
     /// Parts of the files that are skipped, or that hardly mean what they say.
     pub(super) warnings: Vec<String>,
 }
@@ -68,6 +69,14 @@ impl Declaration {
 
     fn of_files(name: String, files: Files, strimzi_cluster: Option<&str>) -> Result<Declaration, Failure> {
         let mut declaration = Declaration { name, warnings: files.warnings, ..Declaration::default() };
+        for SkippedFile { path, reason } in &files.skipped {
+            let message = format!("{} is skipped, because {reason}", path.display());
+            let refusal =
+                Failure::usage(format_args!("{message}; --prune would delete what it should declare"))
+                    .hint("correct or remove it, or name the files to apply");
+            declaration.prune_refusal.get_or_insert(refusal);
+            declaration.warnings.push(message);
+        }
         let mut resources = Vec::new();
         for Document { root, directory } in &files.documents {
             if Resource::recognizes(root) {
@@ -247,7 +256,7 @@ mod tests {
             ("topics:\n- name: a\n  name: b", 3, "given twice"),
             ("topics:\n- a\n- a", 3, "declared twice"),
             ("topics:\n- name: a\n  config:\n    retention.mss: 1", 4, "did you mean retention.ms"),
-            ("topics:\n- name: !env A", 2, "the tag !env"),
+            ("topics:\n- name: !env A", 2, "tags are not supported"),
             ("topics: &a\n- *a", 2, "its own anchor"),
             ("users:\n- name: “a”", 2, "U+201C"),
             ("users:\n- name: a\n  password: b", 3, "password_file"),

@@ -70,7 +70,7 @@ pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), F
     let client = connect(global).await?;
     let admin = &client.admin();
     let mut cluster = ClusterState::read(&client, &Section::ALL, &detail).await?;
-    let hidden = hidden::kinds(admin).await?;
+    let hidden = hidden::kinds(admin, &cluster).await?;
     cluster.find_hidden_groups(admin, groups::selected_queues(&cluster, selected)).await?;
     if hidden.subject_settings || is_denied(&cluster, Section::Acls) {
         let subjects = cluster.registry.subjects().filter(|name| selected.cover(name)).cloned().collect();
@@ -139,9 +139,8 @@ async fn omissions(
                 .to_owned(),
         );
     }
-    let lacks = if selected.cover_everything() { "lacks" } else { "may lack" };
     for objects in hidden::within(admin, cluster, hidden, selected).await? {
-        lines.push(format!("the export {lacks} {objects}"));
+        lines.push(format!("the export may lack {objects}"));
     }
     for (resource, what, noun) in [
         (ResourceType::Topic, "the inherited settings of ", "topic"),
@@ -150,7 +149,7 @@ async fn omissions(
     ] {
         let objects = cluster.hidden_settings.iter().filter(|(kind, _)| *kind == resource);
         if let Some(named) = name_some(noun, objects.map(|(_, name)| name)) {
-            lines.push(format!("the export lacks {what}{named}, for want of describe-configs"));
+            lines.push(format!("the export lacks {what}{named}, because you lack describe-configs"));
         }
     }
 
@@ -162,7 +161,7 @@ async fn omissions(
     if let Some(named) =
         name_some("dead-letter topic", hidden_letter_topics(admin, cluster, &queues).await?.iter())
     {
-        lines.push(format!("the export lacks {named}, for want of describe"));
+        lines.push(format!("the export lacks {named}, because you lack describe"));
     }
     if let Some(named) =
         name_some("subject", schemas::with_hidden_references(&cluster.registry, selected).iter())

@@ -1,5 +1,6 @@
 //! Finds the files of a run, and reads their documents.
 
+use super::declaration::SECTIONS;
 use super::document::{Format, Node};
 use crate::commands::schema::file;
 use crate::exit::Failure;
@@ -27,6 +28,14 @@ const SCHEMA_KEYS: [&str; 11] = [
     "anyOf",
     "allOf",
 ];
+/// The endings of documentation, which may quote a declaration.
+const DOCUMENTATION_ENDINGS: [&str; 4] = ["md", "adoc", "rst", "html"];
+
+/// A path in a directory that is not read, although it may be meant to declare objects.
+pub struct SkippedFile {
+    pub path: PathBuf,
+    pub reason: String,
+}
 
 /// One document of a file.
 pub struct Document {
@@ -40,6 +49,7 @@ pub struct Document {
 pub struct Files {
     pub documents: Vec<Document>,
     pub warnings: Vec<String>,
+    pub skipped: Vec<SkippedFile>,
     /// Resolved paths, so that neither a link nor overlapping arguments read anything twice.
     visited: BTreeSet<PathBuf>,
     files_found: usize,
@@ -59,6 +69,10 @@ impl Files {
                 return Err(Failure::usage(format_args!("{} has no file to apply", path.display()))
                     .hint("the files of a directory end with .yaml, .yml, .toml or .json"));
             }
+        }
+        // A later argument may name a file that a directory has left out.
+        for SkippedFile { path, reason } in std::mem::take(&mut files.skipped) {
+            files.keep_skipped(path, &reason)?;
         }
         Ok(files)
     }
@@ -118,28 +132,45 @@ impl Files {
         let mut kustomizations = KUSTOMIZATION_NAMES.iter().map(|name| directory.join(name));
         if let Some(kustomization) = kustomizations.find(|path| path.exists()) {
             self.add_named(&kustomization)?;
-            for path in entries {
-                if (path.is_dir() || Format::of_path(&path).is_some()) && !self.has_visited_within(&path) {
-                    let list = kustomization.display();
-                    self.warnings.push(format!("{} is skipped, because {list} lacks it", path.display()));
-                }
-            }
+            let reason = format!("{} does not list it", kustomization.display());
+            self.skipped.extend(entries.into_iter().map(|path| SkippedFile { path, reason: reason.clone() }));
             return Ok(());
         }
         for path in entries {
-            if path.is_dir() {
+            if is_empty_directory(&path) {
+                // Git has no empty directories, except for submodules that are not checked out.
+                self.skipped.push(SkippedFile { path, reason: "it is an empty directory".to_owned() });
+            } else if path.is_dir() {
                 self.add_directory(&path)?;
-            } else if Format::of_path(&path).is_some() || (is_json(&path) && !is_schema(&path)) {
+            } else if is_declaration(&path) {
                 self.add_named(&path)?;
+            } else if path.exists() {
+                let reason = "its ending is none of .yaml, .yml, .toml and .json".to_owned();
+                self.skipped.push(SkippedFile { path, reason });
+            } else {
+                self.skipped.push(SkippedFile { path, reason: "it is a broken link".to_owned() });
             }
         }
         Ok(())
     }
 
-    /// Whether the path or something below it was read.
-    fn has_visited_within(&self, path: &Path) -> bool {
-        let Ok(resolved) = path.canonicalize() else { return false };
-        self.visited.range(resolved.clone()..).next().is_some_and(|next| next.starts_with(&resolved))
+    /// Notes the path, or the files below it, if they were not read and may declare objects.
+    fn keep_skipped(&mut self, path: PathBuf, reason: &str) -> Result<(), Failure> {
+        if !self.visit(&path) {
+            return Ok(());
+        }
+        if !path.exists()
+            || is_empty_directory(&path)
+            || is_declaration(&path)
+            || resembles_declaration(&path)
+        {
+            self.skipped.push(SkippedFile { path, reason: reason.to_owned() });
+        } else if path.is_dir() {
+            for entry in visible_entries(&path).map_err(|error| unreadable(&path, &error))? {
+                self.keep_skipped(entry, reason)?;
+            }
+        }
+        Ok(())
     }
 
     /// Adds the listed resources. Patches and generators are refused, because the files alone would be wrong.
@@ -175,6 +206,35 @@ fn visible_entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
+fn is_empty_directory(path: &Path) -> bool {
+    fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}
+
+/// Whether a directory's file is read.
+fn is_declaration(path: &Path) -> bool {
+    Format::of_path(path).is_some() || (is_json(path) && !is_schema(path))
+}
+
+/// Whether a file with another ending, such as a template, has a line that begins a section or a resource.
+fn resembles_declaration(path: &Path) -> bool {
+    let ending = path.extension().unwrap_or_default();
+    if !path.is_file() || DOCUMENTATION_ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known)) {
+        return false;
+    }
+    read_text(path).is_ok_and(|text| text.lines().any(begins_declaration))
+}
+
+fn begins_declaration(line: &str) -> bool {
+    if let Some(kind) = line.trim_start_matches([' ', '-']).strip_prefix("kind:") {
+        return kind.contains("KafkaTopic") || kind.contains("KafkaUser");
+    }
+    let mut rests = SECTIONS.iter().filter_map(|section| line.trim_start_matches('[').strip_prefix(section));
+    if line.starts_with('[') {
+        return rests.any(|rest| rest.starts_with([']', '.']));
+    }
+    rests.any(|rest| rest.starts_with(':') || rest.starts_with(" = ["))
+}
+
 fn is_json(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("json"))
 }
@@ -183,7 +243,8 @@ fn is_json(path: &Path) -> bool {
 fn is_schema(path: &Path) -> bool {
     let Ok(text) = read_text(path) else { return false };
     let Ok(serde_json::Value::Object(members)) = serde_json::from_str(&text) else { return false };
-    !members.contains_key("apiVersion") && SCHEMA_KEYS.iter().any(|key| members.contains_key(*key))
+    let has = |key: &&str| members.contains_key(*key);
+    SCHEMA_KEYS.iter().any(has) && !SECTIONS.iter().any(has) && !has(&"apiVersion")
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {

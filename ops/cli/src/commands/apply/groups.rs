@@ -387,7 +387,7 @@ pub async fn prune(comparison: &Comparison<'_>, usage: &Usage, plan: &mut Plan) 
             }
         };
         if usage.is_in_use(name) {
-            plan.spare(format_args!("{} {name}", change.kind), "an application may be using it");
+            plan.spare(change.kind, name, "an application may be using it");
         } else if cluster.queues.contains_key(name) {
             plan.changes.extend(with_lost_jobs(admin, change, &topics).await?);
         } else {

@@ -2,22 +2,66 @@
 //! reports no error.
 
 use super::declaration::Prefixes;
-use super::state::{ClusterState, is_unsupported};
+use super::permissions::{denies, grants};
+use super::state::{ClusterState, Section, is_unsupported};
 use crate::exit::Failure;
 use std::collections::BTreeSet;
 use strandline_client::AclOperation::{Describe, DescribeConfigs};
 use strandline_client::ResourceType::{self, Group, Subject, Topic};
-use strandline_client::{Admin, HiddenKinds, Permission};
+use strandline_client::{Admin, HiddenKinds, Permission, WhoAmI};
 
 /// Makes a name that only the ACLs for a prefix or for `*` apply to.
 const UNUSED_ENDING: &str = "\u{1}";
 
-/// Asks which lists are incomplete. None is known to be if the user may not ask, or if the nodes cannot tell.
-pub async fn kinds(admin: &Admin) -> Result<HiddenKinds, Failure> {
+/// Asks which lists are incomplete. A user who may not list the ACLs may not ask either, and none is reported.
+pub async fn kinds(admin: &Admin, cluster: &ClusterState) -> Result<HiddenKinds, Failure> {
     match admin.hidden_kinds().await {
+        Ok(Some(hidden)) => Ok(hidden),
+        Ok(None) if cluster.unread.iter().any(|(section, _)| *section == Section::Acls) => {
+            Ok(HiddenKinds::default())
+        }
+        Ok(None) => possible_kinds(admin, cluster).await,
         Err(error) if is_unsupported(&error) => Ok(HiddenKinds::default()),
-        hidden => Ok(hidden?.unwrap_or_default()),
+        Err(error) => Err(error.into()),
     }
+}
+
+/// Returns the lists that may be incomplete by the ACLs, for nodes of earlier releases, which cannot tell.
+async fn possible_kinds(admin: &Admin, cluster: &ClusterState) -> Result<HiddenKinds, Failure> {
+    let mut hidden = HiddenKinds::default();
+    let user = admin.who_am_i().await?;
+    if !user.rules_apply || is_super_user(admin, &user).await? {
+        return Ok(hidden);
+    }
+    let everything = Prefixes { covered: vec![String::new()], exempt: Vec::new() };
+    let may_hide = |operation, resource| {
+        let names = sample_names(cluster, resource, &everything);
+        names.iter().any(|name| !is_allowed(cluster, &user, &Permission::new(operation, resource, name)))
+    };
+    hidden.topics = may_hide(Describe, Topic);
+    hidden.queue_topics = hidden.topics;
+    hidden.group_settings = may_hide(DescribeConfigs, Group);
+    hidden.subjects = may_hide(Describe, Subject);
+    hidden.subject_settings = may_hide(DescribeConfigs, Subject);
+    Ok(hidden)
+}
+
+async fn is_super_user(admin: &Admin, user: &WhoAmI) -> Result<bool, Failure> {
+    let nodes = admin.describe_nodes().await?;
+    let listed = nodes.iter().find_map(|node| node.report.as_ref()?.config.get("super.users"));
+    Ok(listed.is_some_and(|listed| listed.split(';').any(|principal| principal.trim() == user.principal)))
+}
+
+/// Whether the ACLs certainly give the user a permission.
+fn is_allowed(cluster: &ClusterState, user: &WhoAmI, permission: &Permission) -> bool {
+    let is_denied = |permission: &Permission| cluster.acls.iter().any(|rule| denies(rule, user, permission));
+    if permission.resource == Subject
+        && let Some(topic) = permission.name.strip_suffix("-value")
+        && is_denied(&Permission::new(permission.operation, Topic, topic))
+    {
+        return false;
+    }
+    !is_denied(permission) && cluster.acls.iter().any(|rule| grants(rule, user, permission))
 }
 
 /// Describes each kind of object that is hidden and may be within the prefixes, such as "topics on which you lack
@@ -41,7 +85,14 @@ pub async fn within(
         let names = sample_names(cluster, resource, prefixes);
         let wanted: Vec<Permission> =
             names.iter().map(|name| Permission::new(operation, resource, name)).collect();
-        if admin.missing_permissions(&wanted).await?.is_none_or(|missing| !missing.is_empty()) {
+        let lacks_any = match admin.missing_permissions(&wanted).await? {
+            Some(missing) => !missing.is_empty(),
+            None => {
+                let user = admin.who_am_i().await?;
+                wanted.iter().any(|permission| !is_allowed(cluster, &user, permission))
+            }
+        };
+        if lacks_any {
             found.push(format!("{what} on which you lack {operation}"));
         }
     }

@@ -84,7 +84,8 @@ files have at most 64 MiB together. They and the files of schemas are UTF-8, or 
 password's file is UTF-8 without that mark, and its last line end is no part of the password.
 
 A directory stands for its files with these endings or .json, also in subdirectories and behind links. Hidden \
-names and schemas are left out. If it has a kustomization.yaml, only the `resources` of that file are read. All \
+names and schemas are left out. If it has a kustomization.yaml, only the `resources` of that file are read. \
+--prune is refused if a skipped file seems to declare objects, or if a subdirectory is empty. All \
 files count as one, so the `prefixes` of each apply to all. Strimzi's KafkaTopic and KafkaUser and the state \
 file of kafka-gitops are read too; a warning names what is skipped.
 
@@ -111,9 +112,10 @@ Without --yes, the objects that running applications use stay too:
     - queues, because the cluster does not know their waiting workers, and their topics
     - a group with members, its topics, and the users and ACLs that let the members read
     - the subjects TOPIC-key and TOPIC-value of a topic that stays
+    - the quotas of such users, and the ACLs that deny something to them or on such topics and groups
 
 Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or a permission or --yes is missing, \
-and with 8 if --dry-run finds differences or may not compare everything.")]
+and with 8 if --dry-run finds differences, also in objects in use, or may not compare everything.")]
 pub struct ApplyArgs {
     /// Files or directories, or - for standard input
     #[arg(required = true, value_name = "FILE")]
@@ -139,7 +141,7 @@ pub struct ApplyArgs {
 }
 
 pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let file = read_in_background(args.files, args.strimzi_cluster).await?;
+    let mut file = read_in_background(args.files, args.strimzi_cluster).await?;
     let name = &file.name;
     if args.prune && file.prefixes.is_empty() {
         return Err(Failure::usage(format_args!("--prune needs `prefixes` in {name}; nothing was changed"))
@@ -148,15 +150,15 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
             ));
     }
     if args.prune
-        && let Some(location) = &file.unmanaged_user
+        && let Some(refusal) = &file.prune_refusal
     {
-        return Err(location
-            .mistake("this KafkaUser is skipped, so --prune would delete its login and its ACLs")
-            .hint("resume its reconciliation or add its label strimzi.io/cluster, or leave out --prune"));
+        return Err(refusal.clone());
+    }
+    if args.check {
+        file.warnings.extend(acls::check(&file.acls));
     }
     report::print_file_warnings(&file, out);
     if args.check {
-        acls::check(&file.acls)?;
         let document = json!({ "file": name, "valid": true, "warnings": file.warnings });
         return out.show(&document, || format!("{name} is valid"));
     }
@@ -171,30 +173,25 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
     }
     report::print_warnings(&plan, out);
 
-    let changes = count(plan.changes.len(), "change");
     let mut statuses = Vec::new();
-    let outcome = if plan.changes.is_empty() && plan.obstacles.is_empty() {
-        Ok(format!("no changes: the cluster matches {name}"))
-    } else if args.dry_run {
+    let outcome = if args.dry_run {
         report::print_obstacles(&plan, out);
-        let message = if plan.changes.is_empty() {
-            format!("the cluster may differ from {name}: not everything could be compared")
-        } else {
-            format!("the cluster differs from {name}: {changes} to make")
-        };
-        Err(Failure::new(Exit::Warning, message))
+        report::check_drift(&plan, name)
+    } else if plan.changes.is_empty() && plan.obstacles.is_empty() {
+        Ok(())
     } else {
         let executor = Executor { client: &client, file: &file, options: &options, timeout: global.timeout };
-        let done = carry_out(&executor, &plan, &mut statuses).await;
-        done.map(|()| format!("made {changes}: the cluster matches {name}"))
+        carry_out(&executor, &plan, &mut statuses).await
     };
     if out.json {
-        let mut document = report::json(&plan, &statuses, args.dry_run, outcome.is_ok());
+        let matches = outcome.is_ok() && plan.spared.is_empty();
+        let mut document = report::json(&plan, &statuses, args.dry_run, matches);
         document["warnings"] = json!([file.warnings.as_slice(), &plan.warnings].concat());
         let _ = out.json_line(&document);
-        return outcome.map(drop);
+        return outcome;
     }
-    out.line(&outcome?)
+    outcome?;
+    out.line(&report::success(&plan, name))
 }
 
 /// Applies a file to the cluster of `strandline dev`. Deletes nothing.

@@ -30,7 +30,7 @@ fn respelled(text: &str) -> Option<String> {
 
 /// Helm prints large numbers as doubles, such as `6.048e+08`. Those that a double may have rounded are refused.
 fn without_exponent(text: &str) -> Option<String> {
-    let number = text.parse::<f64>().ok().filter(|_| text.contains('e'))?;
+    let number = text.parse::<f64>().ok().filter(|_| text.contains('e') && !text.contains("e-"))?;
     let is_exact = number.fract() == 0.0 && number.abs() < (1u64 << 53) as f64;
     // Kafka's word for "never".
     let is_largest = number == i64::MAX as f64;

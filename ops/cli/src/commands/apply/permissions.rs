@@ -5,6 +5,7 @@ use super::execute::Operation;
 use super::plan::{Change, Plan};
 use crate::exit::{Exit, Failure};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use strandline_client::AclOperation::{
     self, All, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
 };
@@ -70,13 +71,33 @@ fn added_rules(change: &Change) -> &[AccessRule] {
     }
 }
 
-fn grants(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
-    let is_implied =
-        permission.operation == Describe && matches!(rule.operation, Read | Write | Delete | Alter);
+/// Whether a rule gives the user a permission, unless another denies it.
+pub fn grants(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+    let is_implied = matches!(
+        (permission.operation, rule.operation),
+        (Describe, Read | Write | Delete | Alter) | (DescribeConfigs, AlterConfigs)
+    );
     rule.allow
-        && (rule.principal == user.principal || rule.principal == acls::EVERYBODY)
         && (rule.operation == permission.operation || rule.operation == All || is_implied)
+        && concerns(rule, user, permission)
+}
+
+/// Whether a rule denies the user a permission.
+pub fn denies(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+    !rule.allow
+        && (rule.operation == permission.operation || rule.operation == All)
+        && concerns(rule, user, permission)
+}
+
+fn concerns(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+    (rule.principal == user.principal || rule.principal == acls::EVERYBODY)
+        && (rule.host == "*" || is_same_address(&rule.host, &user.host))
         && acls::applies_to(rule, permission.resource, &permission.name)
+}
+
+fn is_same_address(first: &str, second: &str) -> bool {
+    let parse = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    parse(first) == parse(second)
 }
 
 /// Returns the permissions for the calls that `execute` makes for a change.

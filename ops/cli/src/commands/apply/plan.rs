@@ -20,6 +20,15 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Reasons why this user cannot carry the plan out, or cannot compare everything. A dry run only prints them.
     pub obstacles: Vec<Failure>,
+    /// Differences from the file that remain after the changes.
+    pub spared: Vec<SparedObject>,
+}
+
+/// An object that the file lacks, and that only `--yes` prunes.
+pub struct SparedObject {
+    /// As in [`Change::kind`].
+    pub kind: &'static str,
+    pub name: String,
 }
 
 /// The options of a run that shape its plan.
@@ -84,7 +93,8 @@ impl Plan {
         for (section, error) in &cluster.unread {
             self.warnings.push(format!("{} are not pruned: {error}", section.name()));
         }
-        for objects in hidden::within(admin, cluster, hidden::kinds(admin).await?, &options.pruned).await? {
+        let hidden = hidden::kinds(admin, cluster).await?;
+        for objects in hidden::within(admin, cluster, hidden, &options.pruned).await? {
             self.warnings.push(format!("{objects} are not pruned"));
         }
 
@@ -100,8 +110,9 @@ impl Plan {
     }
 
     /// Notes that an object in use stays.
-    pub fn spare(&mut self, object: impl Display, reason: impl Display) {
-        self.warnings.push(format!("{object} is not pruned without --yes, because {reason}"));
+    pub fn spare(&mut self, kind: &'static str, name: &str, reason: impl Display) {
+        self.warnings.push(format!("{kind} {name} is not pruned without --yes, because {reason}"));
+        self.spared.push(SparedObject { kind, name: name.to_owned() });
     }
 
     /// Notes that the user may not read the settings of an object of the file.

@@ -129,7 +129,14 @@ pub fn prune(comparison: &Comparison<'_>, plan: &mut Plan) {
     for quota in comparison.cluster.quotas.iter().filter(|quota| is_within(quota, &comparison.options.pruned))
     {
         let name = describe(quota);
-        if !comparison.file.quotas.contains_key(&name) {
+        if comparison.file.quotas.contains_key(&name) {
+            continue;
+        }
+        if let Some(QuotaName::Named(user)) = &quota.user
+            && plan.spared.iter().any(|object| object.kind == "user" && object.name == *user)
+        {
+            plan.spare("quota", &name, "its user stays");
+        } else {
             let unlimited = Quota { limits: BTreeMap::new(), ..quota.clone() };
             plan.changes.push(Change::new(
                 Action::Delete,

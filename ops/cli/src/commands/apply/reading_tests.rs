@@ -93,6 +93,58 @@ fn files_that_would_prune_too_much_are_refused() {
 }
 
 #[test]
+fn a_skipped_file_that_may_declare_objects_forbids_pruning() {
+    let topic = resource("KafkaTopic", "name: b", "");
+    let template = "{apiVersion: template.openshift.io/v1, kind: Template, \
+                    objects: [{apiVersion: kafka.strimzi.io/v1, kind: KafkaTopic, metadata: {name: b}}]}";
+    let directory = directory_with(&[
+        ("own.yaml", "topics: [a]"),
+        ("typo/b.yam", "topics: [b]"),
+        ("jinja/b.yaml.j2", &topic),
+        ("toml/b", "[[topics]]\nname = 'b'"),
+        ("wrapped/b.yaml", template),
+        ("listed/kustomization.yaml", "resources: [team/c.yaml]"),
+        ("listed/team/b.yaml", &topic),
+        ("listed/team/c.yaml", "topics: [c]"),
+        ("link/d.yaml", "topics: [d]"),
+        ("submodule/d.yaml", "topics: [d]"),
+        ("harmless/README.md", "topics: [b]"),
+        ("harmless/run.sh", "topics=b"),
+        ("harmless/later/.gitkeep", ""),
+        ("marked/b.json", r#"{"$schema": "apply.json", "topics": ["b"]}"#),
+    ]);
+    for name in ["typo", "jinja", "toml", "harmless"] {
+        fs::write(directory.path().join(name).join("d.yaml"), "topics: [d]").unwrap();
+    }
+    symlink("gone", directory.path().join("link/team")).unwrap();
+    fs::create_dir(directory.path().join("submodule/team")).unwrap();
+    for name in ["typo", "jinja", "toml", "wrapped", "listed", "link", "submodule"] {
+        let file = read(&directory, &["own.yaml", name], None).unwrap();
+        assert_warns(&file, "is skipped");
+        assert!(file.prune_refusal.is_some_and(|refusal| refusal.message.contains(name)), "{name}");
+    }
+    for names in [&["harmless"][..], &["listed", "listed/team/b.yaml"], &["typo", "typo/b.yam"]] {
+        let file = read(&directory, names, None).unwrap();
+        assert!(file.prune_refusal.is_none() && file.warnings.is_empty(), "{:?}", file.warnings);
+    }
+    assert_refused(read(&directory, &["marked"], None), &["unknown key `$schema`"]);
+}
+
+#[test]
+fn a_password_that_looks_like_a_tag_is_not_shown() {
+    let Err(message) = parse("apiVersion: v1\nkind: Secret\nstringData:\n  password: !first-secret\n") else {
+        panic!("accepted")
+    };
+    assert!(!message.contains("first-secret"), "{message}");
+}
+
+#[test]
+fn the_lifetime_of_a_users_certificate_is_accepted() {
+    let spec = "authentication: {type: tls, validityDays: 30, renewalDays: 5}, quotas: {producerByteRate: 1}";
+    assert_warns(&parse(&resource("KafkaUser", "name: a", spec)).unwrap(), "no certificate is issued");
+}
+
+#[test]
 fn a_duplicate_names_both_files() {
     let strimzi = resource("KafkaTopic", "name: other", "topicName: a");
     let directory = directory_with(&[("a.yaml", "topics:\n- a"), ("b.yaml", &strimzi)]);
@@ -174,6 +226,7 @@ fn a_resource_that_strimzi_would_not_read_so_is_refused() {
         (acl("resource: {type: cluster}, operation: Alter, operations: [All]"), "not both"),
         (acl("resource: {type: cluster}, operation: All, type: Deny"), "none of allow, deny"),
         (resource("KafkaUser", "name: '*'", ""), "invalid name"),
+        (resource("KafkaUser", "name: a", "userName: '*'"), "unknown key `userName`"),
         (resource("KafkaUser", "name: a", "").repeat(2), "declared twice"),
         (resource("KafkaTopics", "name: a", ""), "unknown kind"),
         (resource("KafkaTopic", "name: a", "").replace("kafka.strimzi.io", "example.com"), "not supported"),
@@ -199,11 +252,13 @@ fn only_the_resources_of_one_kafka_cluster_are_applied() {
     assert_refused(read(&directory, &[""], None), &["prod/logs, prod/main, test/main"]);
     assert_refused(read(&directory, &["a.yaml"], None), &["several Kafka clusters"]);
     assert_refused(read(&directory, &[""], Some("mian")), &["belongs to the cluster mian"]);
-    assert_eq!(topics(&read(&directory, &[""], Some("main")).unwrap()), ["a", "b"]);
+    assert_refused(read(&directory, &[""], Some("main")), &["several Kafka clusters"]);
+    assert_eq!(topics(&read(&directory, &[""], Some("logs")).unwrap()), ["c"]);
     let file = read(&directory, &[""], Some("prod/main")).unwrap();
     assert_eq!(topics(&file), ["a"]);
     assert_warns(&file, "names another cluster");
     assert_warns(&file, "stray is skipped");
+    assert_eq!(Vec::from_iter(&file.unmanaged_topics), ["b", "c", "stray"]);
 }
 
 #[test]
@@ -247,7 +302,7 @@ fn values_are_read_as_other_tools_write_them() {
     ] {
         assert_eq!(setting(key, text).unwrap().topics["a"].settings[key], stored, "{text}");
     }
-    for text in ["1.5e0", "1.2345678901234567e+18", "1 month", "10Gi", "60.000", "no"] {
+    for text in ["1.5e0", "1e-400", "1.2345678901234567e+18", "1 month", "10Gi", "60.000", "no"] {
         assert_refused(setting("retention.ms", text), &[text]);
     }
     assert_refused(setting("retention.hours", "24"), &["did you mean retention.ms?", "milliseconds"]);

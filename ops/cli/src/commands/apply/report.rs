@@ -4,6 +4,8 @@ use super::declaration::Declaration;
 use super::execute::Status;
 use super::plan::Plan;
 use crate::commands::preview;
+use crate::commands::watch::count;
+use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::{Value, json};
 
@@ -18,6 +20,37 @@ pub fn text(plan: &Plan) -> String {
         lines.extend(details.filter(|line| !line.is_empty()).map(|line| format!("    {line}")));
     }
     lines.join("\n")
+}
+
+/// Fails unless the plan of a dry run shows that the cluster matches the file.
+pub fn check_drift(plan: &Plan, file_name: &str) -> Result<(), Failure> {
+    let mut differences = Vec::new();
+    if !plan.changes.is_empty() {
+        differences.push(format!("{} to make", count(plan.changes.len(), "change")));
+    }
+    if !plan.spared.is_empty() {
+        differences.push(format!("{} that only --yes prunes", count(plan.spared.len(), "object")));
+    }
+    let message = if !differences.is_empty() {
+        format!("the cluster differs from {file_name}: {}", differences.join(", and "))
+    } else if !plan.obstacles.is_empty() {
+        format!("the cluster may differ from {file_name}: not everything could be compared")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(Exit::Warning, message))
+}
+
+/// Returns the last line of a run that has carried out its plan.
+pub fn success(plan: &Plan, file_name: &str) -> String {
+    let mut line = match plan.changes.len() {
+        0 => format!("no changes: the cluster matches {file_name}"),
+        made => format!("made {}: the cluster matches {file_name}", count(made, "change")),
+    };
+    if !plan.spared.is_empty() {
+        line += &format!(", except for {} that only --yes prunes", count(plan.spared.len(), "object"));
+    }
+    line
 }
 
 /// Returns the document of `--json`. `statuses` has those of the changes that were tried, and `matches` says whether
@@ -38,8 +71,11 @@ pub fn json(plan: &Plan, statuses: &[Status], dry_run: bool, matches: bool) -> V
         }));
     }
     let obstacles: Vec<&String> = plan.obstacles.iter().map(|obstacle| &obstacle.message).collect();
+    let spared: Vec<Value> =
+        plan.spared.iter().map(|object| json!({ "kind": object.kind, "name": object.name })).collect();
     json!({
         "dry_run": dry_run, "matches": matches, "changes": changes, "warnings": plan.warnings, "obstacles": obstacles,
+        "spared": spared,
     })
 }
 

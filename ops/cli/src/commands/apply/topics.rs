@@ -380,16 +380,15 @@ pub async fn prune(comparison: &Comparison<'_>, usage: &Usage, plan: &mut Plan) 
             continue;
         }
         if file.unmanaged_topics.contains(name) {
-            continue;
-        }
-        if let Some(queue) = of_other_queues.get(&name) {
+            plan.warnings.push(format!("topic {name} is not pruned, because its KafkaTopic is skipped"));
+        } else if let Some(queue) = of_other_queues.get(&name) {
             plan.warnings.push(format!("topic {name} is not pruned, because queue {queue} needs it"));
         } else if let Some(group) = usage.reader_of(name) {
-            plan.spare(format_args!("topic {name}"), format_args!("group {group} reads it"));
+            plan.spare("topic", name, format_args!("group {group} reads it"));
         } else if let Some(queue) = groups::possible_dead_letter_source(comparison, name) {
             let reason =
                 format!("it may take the dead letters of queue {queue}, whose settings you may not read");
-            plan.spare(format_args!("topic {name}"), reason);
+            plan.spare("topic", name, reason);
         } else {
             surplus.push(name);
         }

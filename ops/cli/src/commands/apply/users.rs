@@ -225,10 +225,7 @@ pub fn prune(comparison: &Comparison<'_>, usage: &Usage, own_principal: &str, pl
         if principal == own_principal {
             plan.warnings.push(format!("user {name} is not pruned, because this run logs in with it"));
         } else if let Some(group) = usage.group_of(&principal) {
-            plan.spare(
-                format_args!("user {name}"),
-                format_args!("the members of group {group} may log in with it"),
-            );
+            plan.spare("user", name, format_args!("the members of group {group} may log in with it"));
         } else {
             plan.changes.push(Change::new(Action::Delete, "user", name, Operation::RemoveUser));
         }

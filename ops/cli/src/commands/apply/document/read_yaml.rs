@@ -115,9 +115,11 @@ impl<'a> Reader<'a> {
             }
             _ => return Ok(None),
         };
-        if let Some(tag) = tag.filter(|tag| !tag.is_yaml_core_schema() || tag.suffix == "binary") {
+        // The message omits the tag, which may be a Secret's password without its quotes.
+        if tag.is_some_and(|tag| !tag.is_yaml_core_schema() || tag.suffix == "binary") {
             return Err(location
-                .mistake(format_args!("the tag !{} is not supported; write the value itself", tag.suffix)));
+                .mistake("tags are not supported")
+                .hint("write the value itself, in quotes if it begins with !"));
         }
         let node = Node { location, value };
         if anchor != 0 {

@@ -334,7 +334,7 @@ fn spare_subjects_of_topics(comparison: &Comparison<'_>, surplus: &mut BTreeSet<
         if let Some(topic) = topic.filter(|topic| topics.contains(*topic))
             && !comparison.cluster.registry.living(name).is_empty()
         {
-            plan.spare(format_args!("subject {name}"), format_args!("it belongs to topic {topic}"));
+            plan.spare("subject", name, format_args!("it belongs to topic {topic}"));
             surplus.remove(name);
         }
     }

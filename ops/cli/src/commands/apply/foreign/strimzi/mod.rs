@@ -38,6 +38,14 @@ pub fn add(all: &[Resource], cluster: Option<&str>, declaration: &mut Declaratio
         if is_topic_or_user(resource)? {
             candidates.push(resource);
         } else if resource.kind != "Secret" {
+            if resource.wraps_topic_or_user() {
+                let kind = &resource.kind;
+                let message =
+                    format!("this {kind} is skipped, so --prune would delete the topics and users in it");
+                let refusal =
+                    resource.root.location.mistake(message).hint("apply the resources that it produces");
+                declaration.prune_refusal.get_or_insert(refusal);
+            }
             skipped.add(resource, "only KafkaTopic and KafkaUser are applied");
         }
     }
@@ -98,11 +106,12 @@ fn select<'a>(
     let clusters: BTreeSet<String> =
         resources.iter().filter_map(|resource| resource.cluster_path()).collect();
     let clusters = Vec::from_iter(clusters).join(", ");
+    let ambiguous = Failure::usage(format_args!(
+        "the resources belong to several Kafka clusters: {clusters}"
+    ))
+    .hint("choose one with `strandline apply --strimzi-cluster NAMESPACE/NAME`, or name only its files");
     if chosen.is_none() && (labels.len() > 1 || (labels.len() == 1 && namespaces.len() > 1)) {
-        return Err(Failure::usage(format_args!(
-            "the resources belong to several Kafka clusters: {clusters}"
-        ))
-        .hint("choose one with `strandline apply --strimzi-cluster`, or name only its files"));
+        return Err(ambiguous);
     }
     let mut selected = Vec::new();
     for resource in resources {
@@ -112,10 +121,17 @@ fn select<'a>(
                 skipped.add(resource, "the label strimzi.io/cluster is missing");
             }
             (_, Some(chosen)) if !resource.belongs_to(chosen) => {
+                // The label may be misspelled, and Strimzi keeps a topic whose label changes.
+                if resource.kind == "KafkaTopic" {
+                    leave_alone(resource, declaration)?;
+                }
                 skipped.add(resource, "--strimzi-cluster names another cluster");
             }
             _ => selected.push(resource),
         }
+    }
+    if chosen.is_some() && spans_namespaces(&selected) {
+        return Err(ambiguous);
     }
     if let Some(chosen) = chosen
         && selected.is_empty()
@@ -130,12 +146,27 @@ fn select<'a>(
     Ok(selected)
 }
 
+/// Whether the topics, or the users, are in several namespaces. Each of a cluster's two operators watches only one.
+fn spans_namespaces(resources: &[&Resource]) -> bool {
+    let mut namespace_of_kind = BTreeMap::new();
+    for resource in resources {
+        if let Some(namespace) = resource.namespace()
+            && *namespace_of_kind.entry(&resource.kind).or_insert(namespace) != namespace
+        {
+            return true;
+        }
+    }
+    false
+}
+
 /// Keeps `--prune` from deleting what Strimzi would not touch.
 fn leave_alone(resource: &Resource, declaration: &mut Declaration) -> Result<(), Failure> {
     if resource.kind == "KafkaTopic" {
         declaration.unmanaged_topics.insert(topic_name(resource)?.text()?.to_owned());
     } else {
-        declaration.unmanaged_user = Some(resource.root.location.clone());
+        let message = "this KafkaUser is skipped, so --prune would delete its login and its ACLs";
+        let hint = "resume its reconciliation or add its label strimzi.io/cluster, or leave out --prune";
+        declaration.prune_refusal.get_or_insert(resource.root.location.mistake(message).hint(hint));
     }
     Ok(())
 }

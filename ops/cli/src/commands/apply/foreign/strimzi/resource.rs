@@ -1,6 +1,6 @@
 //! The parts that all resources of Kubernetes have.
 
-use crate::commands::apply::document::{Fields, Node};
+use crate::commands::apply::document::{Fields, Node, Value};
 use crate::exit::Failure;
 
 /// A document with `apiVersion` and `kind`.
@@ -27,6 +27,11 @@ impl Resource {
         }
         resources.push(Resource { api_version: api_version.text()?.to_owned(), kind, root: root.clone() });
         Ok(())
+    }
+
+    /// Whether a topic or a user is nested in this resource, as in a `Template` of OpenShift.
+    pub(super) fn wraps_topic_or_user(&self) -> bool {
+        has_topic_or_user(&self.root)
     }
 
     /// Returns the desired state. `status` is only the operator's report.
@@ -76,5 +81,18 @@ impl Resource {
             Some((namespace, name)) => self.may_be_in(namespace) && self.cluster() == Some(name),
             None => self.cluster() == Some(cluster_path),
         }
+    }
+}
+
+fn has_topic_or_user(node: &Node) -> bool {
+    let kind = node.member("kind").and_then(|kind| kind.text().ok());
+    // A reference to an owner has a kind too, but no metadata.
+    if matches!(kind, Some("KafkaTopic" | "KafkaUser")) && node.member("metadata").is_some() {
+        return true;
+    }
+    match &node.value {
+        Value::Null | Value::Text(_) => false,
+        Value::List(items) => items.iter().any(has_topic_or_user),
+        Value::Table(members) => members.iter().any(|(_, member)| has_topic_or_user(member)),
     }
 }

@@ -63,12 +63,11 @@ impl<'a> Users<'a> {
     /// Adds the user of a resource with its ACLs and its quota.
     pub fn add(&mut self, resource: &Resource, declaration: &mut Declaration) -> Result<(), Failure> {
         let location = &resource.root.location;
-        let spec = resource.spec(&["userName", "authentication", "authorization", "quotas", "template"])?;
-        let resource_name = resource.name()?.parse(parse_resource_name)?;
-        let mut name = spec.get("userName").map_or(Ok(resource_name.as_str()), Node::text)?.to_owned();
+        let spec = resource.spec(&["authentication", "authorization", "quotas", "template"])?;
+        let mut name = resource.name()?.parse(parse_resource_name)?;
         let mut document = TableBuilder::default();
         if let Some(node) = spec.get("authentication") {
-            let authentication = Fields::exactly(node, &["type", "password"])?;
+            let authentication = Fields::exactly(node, &["type", "password", "validityDays", "renewalDays"])?;
             let login = translate(authentication.require("type")?, &LOGINS)?;
             if login != "password" {
                 if let Some(password) = authentication.get("password") {
