@@ -2,7 +2,7 @@
 //! reports no error.
 
 use super::declaration::Prefixes;
-use super::permissions::{denies, grants};
+use super::permissions::{Requester, denies, grants};
 use super::state::{ClusterState, Section, is_unsupported};
 use crate::exit::Failure;
 use std::collections::BTreeSet;
@@ -28,22 +28,26 @@ pub async fn kinds(admin: &Admin, cluster: &ClusterState) -> Result<HiddenKinds,
 
 /// Returns the lists that may be incomplete by the ACLs, for nodes of earlier releases, which cannot tell.
 async fn possible_kinds(admin: &Admin, cluster: &ClusterState) -> Result<HiddenKinds, Failure> {
-    let mut hidden = HiddenKinds::default();
     let user = admin.who_am_i().await?;
     if !user.rules_apply || is_super_user(admin, &user).await? {
-        return Ok(hidden);
+        return Ok(HiddenKinds::default());
     }
+    Ok(kinds_by_acls(cluster, &user.into()))
+}
+
+fn kinds_by_acls(cluster: &ClusterState, user: &Requester) -> HiddenKinds {
+    let mut hidden = HiddenKinds::default();
     let everything = Prefixes { covered: vec![String::new()], exempt: Vec::new() };
     let may_hide = |operation, resource| {
         let names = sample_names(cluster, resource, &everything);
-        names.iter().any(|name| !is_allowed(cluster, &user, &Permission::new(operation, resource, name)))
+        names.iter().any(|name| !is_allowed(cluster, user, &Permission::new(operation, resource, name)))
     };
     hidden.topics = may_hide(Describe, Topic);
     hidden.queue_topics = hidden.topics;
     hidden.group_settings = may_hide(DescribeConfigs, Group);
     hidden.subjects = may_hide(Describe, Subject);
     hidden.subject_settings = may_hide(DescribeConfigs, Subject);
-    Ok(hidden)
+    hidden
 }
 
 async fn is_super_user(admin: &Admin, user: &WhoAmI) -> Result<bool, Failure> {
@@ -53,7 +57,7 @@ async fn is_super_user(admin: &Admin, user: &WhoAmI) -> Result<bool, Failure> {
 }
 
 /// Whether the ACLs certainly give the user a permission.
-fn is_allowed(cluster: &ClusterState, user: &WhoAmI, permission: &Permission) -> bool {
+fn is_allowed(cluster: &ClusterState, user: &Requester, permission: &Permission) -> bool {
     let is_denied = |permission: &Permission| cluster.acls.iter().any(|rule| denies(rule, user, permission));
     if permission.resource == Subject
         && let Some(topic) = permission.name.strip_suffix("-value")
@@ -88,7 +92,7 @@ pub async fn within(
         let lacks_any = match admin.missing_permissions(&wanted).await? {
             Some(missing) => !missing.is_empty(),
             None => {
-                let user = admin.who_am_i().await?;
+                let user = Requester::from(admin.who_am_i().await?);
                 wanted.iter().any(|permission| !is_allowed(cluster, &user, permission))
             }
         };
@@ -114,4 +118,35 @@ fn sample_names(cluster: &ClusterState, resource: ResourceType, prefixes: &Prefi
     }
     names.retain(|name| prefixes.cover(name));
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::apply::Declaration;
+    use std::path::Path;
+
+    #[test]
+    fn the_acls_tell_which_lists_an_older_node_may_shorten() {
+        let user = Requester { principal: "User:job".to_owned(), host: "192.0.2.1".to_owned() };
+        let all = "{user: job, topic: '*', group: '*', subject: '*', allow: [read, alter-configs]}";
+        for (acls, expected) in [
+            (all.to_owned(), [false; 4]),
+            (format!("{all}, {{user: ann, topic: hr, deny: all}}"), [false; 4]),
+            (format!("{all}, {{user: job, topic: hr, host: 192.0.2.2, deny: all}}"), [false; 4]),
+            (format!("{all}, {{user: '*', topic: hr., deny: describe}}"), [true, false, true, false]),
+            (
+                format!("{all}, {{user: job, group: hr.*, deny: describe-configs}}"),
+                [false, true, false, false],
+            ),
+            (all.replace("read, alter-configs", "describe"), [false, true, false, true]),
+            (all.replace("'*'", "shop.*"), [true; 4]),
+        ] {
+            let file = Declaration::parse(Path::new("f"), &format!("acls: [{acls}]")).unwrap();
+            let cluster = ClusterState { acls: file.acls.into_keys().collect(), ..ClusterState::default() };
+            let hidden = kinds_by_acls(&cluster, &user);
+            let found = [hidden.topics, hidden.group_settings, hidden.subjects, hidden.subject_settings];
+            assert_eq!(found, expected, "{acls}");
+        }
+    }
 }

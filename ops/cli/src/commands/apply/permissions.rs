@@ -13,6 +13,18 @@ use strandline_client::ResourceType::{Group, Subject, Topic};
 use strandline_client::{AccessRule, Admin, Permission, WhoAmI};
 use strandline_metadata::registry;
 
+/// A client as ACLs name it.
+pub struct Requester {
+    pub principal: String,
+    pub host: String,
+}
+
+impl From<WhoAmI> for Requester {
+    fn from(client: WhoAmI) -> Requester {
+        Requester { principal: client.principal, host: client.host }
+    }
+}
+
 /// Adds an obstacle for each permission that the user lacks.
 pub async fn check(admin: &Admin, plan: &mut Plan) -> Result<(), Failure> {
     if plan.changes.is_empty() {
@@ -37,14 +49,14 @@ pub async fn check(admin: &Admin, plan: &mut Plan) -> Result<(), Failure> {
         missing.retain(|permission| permission.operation != Create);
     }
     if !missing.is_empty() {
-        let user = admin.who_am_i().await?;
+        let user = Requester::from(admin.who_am_i().await?);
         plan.obstacles.extend(obstacles(&plan.changes, missing, &user));
     }
     Ok(())
 }
 
 /// Names each missing permission with the first change that needs it, unless the plan grants it in time.
-fn obstacles(changes: &[Change], mut missing: BTreeSet<Permission>, user: &WhoAmI) -> Vec<Failure> {
+fn obstacles(changes: &[Change], mut missing: BTreeSet<Permission>, user: &Requester) -> Vec<Failure> {
     let all_added: Vec<&AccessRule> = changes.iter().flat_map(added_rules).collect();
     let mut added_count = 0;
     let mut obstacles = Vec::new();
@@ -72,7 +84,7 @@ fn added_rules(change: &Change) -> &[AccessRule] {
 }
 
 /// Whether a rule gives the user a permission, unless another denies it.
-pub fn grants(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+pub fn grants(rule: &AccessRule, user: &Requester, permission: &Permission) -> bool {
     let is_implied = matches!(
         (permission.operation, rule.operation),
         (Describe, Read | Write | Delete | Alter) | (DescribeConfigs, AlterConfigs)
@@ -83,13 +95,13 @@ pub fn grants(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool
 }
 
 /// Whether a rule denies the user a permission.
-pub fn denies(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+pub fn denies(rule: &AccessRule, user: &Requester, permission: &Permission) -> bool {
     !rule.allow
         && (rule.operation == permission.operation || rule.operation == All)
         && concerns(rule, user, permission)
 }
 
-fn concerns(rule: &AccessRule, user: &WhoAmI, permission: &Permission) -> bool {
+fn concerns(rule: &AccessRule, user: &Requester, permission: &Permission) -> bool {
     (rule.principal == user.principal || rule.principal == acls::EVERYBODY)
         && (rule.host == "*" || is_same_address(&rule.host, &user.host))
         && acls::applies_to(rule, permission.resource, &permission.name)
