@@ -264,6 +264,27 @@ fn a_record_that_is_too_large_to_check_fails_at_a_field() {
 }
 
 #[test]
+fn a_large_tree_of_plain_fractions_reads_back_beside_a_decimal() {
+    data! {
+        struct Split { threshold: f64, left: Option<Box<Split>>, right: Option<Box<Split>> }
+
+        struct Model { tree: Option<Box<Split>>, price: BigDecimal }
+    }
+    fn tree(depth: u32) -> Option<Box<Split>> {
+        let depth = depth.checked_sub(1)?;
+        Some(Box::new(Split { threshold: 0.1, left: tree(depth), right: tree(depth) }))
+    }
+    let mut json =
+        serde_json::to_value(Flat { id: 7, rest: Model { tree: tree(11), price: price() } }).unwrap();
+    json.as_object_mut().unwrap().remove("price");
+    let json = json.to_string();
+    let record = format!(r#"{},"price":19.99}}"#, json.strip_suffix('}').unwrap());
+    let read = sdk::read::<Flat<Model>>(&any_json(), record.as_bytes()).unwrap();
+    assert!(read.rest.tree == tree(11));
+    assert_eq!(read.rest.price, price());
+}
+
+#[test]
 fn a_late_item_with_a_flattened_option_is_read_or_fails() {
     let order =
         |index: i64| Flat { id: index, rest: (index % 2 == 1).then_some(One { value: index + 5000 }) };

@@ -3,7 +3,7 @@
 //! Decimal types accept an `f64`, and byte buffers accept base64, each with a wrong result. Each value is checked on
 //! its own, because the items of a list may be different variants.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::Rejection;
 use super::excerpt::{ARRAY_LENGTH_MAX, Excerpts};
@@ -19,6 +19,9 @@ use super::{NumberKind, Value};
 const LIST_LENGTHS: [usize; 3] = [4, ARRAY_LENGTH_MAX, usize::MAX];
 
 /// Adds the exact forms to the plan. If the record is too large for that, the error is the first unchecked node.
+///
+/// A large tree of plain `f64` must stay readable. So half of the work is kept for fields that were not checked yet, and
+/// a field that has never needed another form keeps its JSON form from then on.
 pub(super) fn make_exact(observer: &mut Observer, whole: &Outcome) -> Result<(), usize> {
     let open = whole.open.iter().filter_map(|open| match open {
         Open::Form(address) => observer.outline.find(*address),
@@ -28,7 +31,9 @@ pub(super) fn make_exact(observer: &mut Observer, whole: &Outcome) -> Result<(),
     let nodes: Vec<usize> = open.iter().copied().collect();
     let mut groups: Vec<&[usize]> = nodes.chunk_by(|a, b| have_one_type(&observer.outline, *a, *b)).collect();
     let usual: BTreeSet<Rejection> = whole.rejections.iter().copied().collect();
-    let visits_max = observer.plan.visits.get().saturating_add(observer.visits_to_check());
+    let visits_for_all = observer.plan.visits.get().saturating_add(observer.visits_to_check());
+    let visits_max = visits_for_all.saturating_add(observer.visits_to_check());
+    let mut needs_form_by_field: BTreeMap<&str, bool> = BTreeMap::new();
     let mut forms = Vec::new();
     for length_max in LIST_LENGTHS {
         if groups.is_empty() {
@@ -38,7 +43,12 @@ pub(super) fn make_exact(observer: &mut Observer, whole: &Outcome) -> Result<(),
         observer.edit().hidden = excerpts.runs();
         let mut excerpt: Option<Outcome> = None;
         for group in std::mem::take(&mut groups) {
-            if observer.plan.visits.get() > visits_max {
+            let field = observer.outline.nodes[group[0]].field().map_or("", |member| &member.name);
+            let visits = observer.plan.visits.get();
+            if visits > visits_for_all && needs_form_by_field.get(field) == Some(&false) {
+                continue;
+            }
+            if visits > visits_max {
                 return Err(group[0]);
             }
             let revealed = excerpts.reveal(&observer.outline, group[0], group[group.len() - 1]);
@@ -54,6 +64,7 @@ pub(super) fn make_exact(observer: &mut Observer, whole: &Outcome) -> Result<(),
                 groups.push(group);
                 continue;
             }
+            let known_forms = forms.len();
             match observer.outline.nodes[group[0]].content() {
                 Value::Record(_) | Value::Map(_) => remove_ignored_tag(observer, group[0]),
                 Value::Bytes(_) if needs_octets(observer, group) => {
@@ -62,6 +73,7 @@ pub(super) fn make_exact(observer: &mut Observer, whole: &Outcome) -> Result<(),
                 Value::Bytes(_) => {}
                 _ => forms.extend(form_of_numbers(observer, group, before)),
             }
+            *needs_form_by_field.entry(field).or_default() |= forms.len() > known_forms;
         }
         observer.edit().hidden.clear();
     }

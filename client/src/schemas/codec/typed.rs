@@ -86,7 +86,8 @@ enum Source {
 ///
 /// Behind these attributes, each fraction and each value of bytes takes further reads of a part of the record. They
 /// offer other forms of the value, so `Deserialize` should have no side effects. If thousands of such values can only
-/// be read together, as in a list that checks its length, the call fails.
+/// be read together, as in a list that checks its length, the first ones of each field decide: the call fails if one of
+/// them is a decimal type or a byte buffer, and otherwise the others get an `f64` or base64.
 ///
 /// A `serde_json::Value` gets the same JSON as `Codec::decode` returns, except that a decimal which an `f64` would
 /// alter is a string.
