@@ -109,6 +109,7 @@ impl Sink<Record> for ProducerSink {
             // The next call may come much later. Until then, the record would use up its delivery timeout.
             None => {
                 let background = BackgroundSend::begin(&this.producer.inner.shared);
+                #[allow(clippy::async_yields_async, reason = "the sink awaits the handle, and not this task")]
                 let sending = async move { background.end(sending.await) };
                 this.sending = Some(this.producer.inner.runtime.spawn(sending));
             }
