@@ -132,6 +132,8 @@ pub struct LinkPartition {
     pub records_behind: Option<u64>,
     /// The copy is known to have all records that are older than this. Grows while the other side is unreachable.
     pub behind: Option<Duration>,
+    /// The copy here is known to lack records, and has never had all that existed when its topic was created here.
+    pub in_first_pass: bool,
     /// Reason why it needs an operator.
     pub stopped: Option<String>,
     /// Reason why it makes no progress for now.
@@ -257,6 +259,7 @@ impl LinkTopic {
             safe_offset: wire.safe_offset,
             records_behind: wire.records_behind,
             behind: wire.behind_ms.map(Duration::from_millis),
+            in_first_pass: wire.in_first_pass,
             stopped: non_empty(wire.stopped),
             waiting: non_empty(wire.waiting),
             verified_offsets: wire.verified_offsets,

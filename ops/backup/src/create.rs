@@ -166,7 +166,7 @@ async fn run(
         let copied = topic.partitions.iter().map(|p| {
             let tp = TopicPartition::new(topic.name.clone(), p.partition);
             let (mut partition, took) = copied[&tp].clone();
-            // Unlike a gap, this lack stays when a restore fills the gaps from the bucket.
+            // This reason replaces that of gaps, which a restore drops when it fills them from the bucket.
             if partition.missing.is_none() || partition.missing == partition.describe_gaps() {
                 partition.missing = uncopied.get(&tp).cloned().or(partition.missing);
             }

@@ -3845,6 +3845,9 @@ pub struct LinkPartitionInfo {
     /// last stable offset here
     #[prost(int64, optional, tag = "18")]
     pub stable_end: ::core::option::Option<i64>,
+    /// The copy here is known to lack records, and has never had all that existed when its topic was created here.
+    #[prost(bool, tag = "19")]
+    pub in_first_pass: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkGroupInfo {

@@ -222,6 +222,9 @@ pub fn report_partition(
     } else {
         (None, None)
     };
+    let age_ms = links.context.clock.wall_ms().saturating_sub(image.topics.get(&tp.topic)?.created_at_ms);
+    let lacks_records = state.pulls() && records_behind.is_some_and(|records| records > 0);
+    let in_first_pass = lacks_records && behind_ms.is_none_or(|behind_ms| behind_ms > age_ms);
     Some(v1::LinkPartitionInfo {
         partition: tp.partition.0,
         leader: Some(own.0),
@@ -240,6 +243,7 @@ pub fn report_partition(
         verified_offsets: progress.verified,
         opened_at: None,
         stable_end: ends.stable_end.map(|end| end.0),
+        in_first_pass,
         writers_there: Vec::new(),
     })
 }
