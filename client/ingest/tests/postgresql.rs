@@ -47,6 +47,41 @@ fn postgresql_fulfils_the_contract() {
     });
 }
 
+/// An older release has created the tables as another role, and so the store lacks `readings`.
+#[test]
+fn a_role_that_may_only_read_and_write_rows_keeps_working() {
+    let Some(server) = Postgres::start() else { return };
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    runtime.block_on(async {
+        let url = server.database("rows").await;
+        PostgresStore::open(&url, DEADLINE).await.unwrap();
+        let grants = "DROP TABLE strandline_ingest.readings; CREATE ROLE app LOGIN; \
+                      GRANT USAGE ON SCHEMA strandline_ingest TO app; \
+                      GRANT USAGE ON ALL SEQUENCES IN SCHEMA strandline_ingest TO app; \
+                      GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA strandline_ingest TO app";
+        server.run_in("rows", grants).await;
+        let store = PostgresStore::open(&url.replace("strandline@", "app@"), DEADLINE).await.unwrap();
+        let rules = Some(AppliedRules { revision: 1, digest: [1; 16] });
+        let raw = |at| batch(0, at, at + 1, vec![Write { rules, ..write(at, event("a", "m", "1", at)) }]);
+        store.apply(raw(0)).await.unwrap();
+
+        // The owner's gateway creates the table, but grants nothing on it.
+        PostgresStore::open(&url, DEADLINE).await.unwrap();
+        store.apply(raw(1)).await.unwrap();
+        store.rewind(source(0), 1).await.unwrap();
+        assert_eq!(store.totals().await.unwrap().processed, 2);
+        assert!(store.input().await.unwrap().readings.is_empty());
+
+        let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON strandline_ingest.readings TO app";
+        server.run_in("rows", grant).await;
+        store.apply(raw(1)).await.unwrap();
+        let input = store.input().await.unwrap();
+        assert_eq!(input.readings.len(), 1);
+        assert!(store.clear(input.generation).await.unwrap());
+        assert_eq!(store.totals().await.unwrap(), Totals::default());
+    });
+}
+
 /// Writers share tenants, names and some events, and a reader always sees whole transactions.
 #[test]
 fn gateways_write_merge_and_expire_at_once_without_deadlocks() {

@@ -2,7 +2,8 @@
 //! that empties a store which was built with other rules.
 //!
 //! Invariant: a record's reading is written in the transaction that moves the offset past it. Records that a gateway
-//! has normalised need no rules, and have no reading. Neither have those that an older release has read.
+//! has normalised need no rules, and have no reading. Neither have those that an older release has read, or a
+//! PostgreSQL role that may not create the table or write to it.
 
 use super::database::{Database, TransactionKind};
 use super::events::{STUB, Stub};
@@ -16,10 +17,12 @@ use std::sync::Arc;
 /// Number of rows that one transaction of a search reads.
 const PAGE: usize = 10_000;
 
-/// All tables but `totals`, in the order in which writers use them.
-const TABLES: [&str; 12] = [
-    "removals", "sources", "readings", "undated", "events", "expired", "uploads", "fresh", "rollups",
-    "names", "tenants", "arrivals",
+const READINGS: &str = "readings";
+
+/// All tables but `totals` and [`READINGS`], in the order in which writers use them.
+const TABLES: [&str; 11] = [
+    "removals", "sources", "undated", "events", "expired", "uploads", "fresh", "rollups", "names", "tenants",
+    "arrivals",
 ];
 
 const COLUMNS: &str = "source, revision, digest, first_offset, first_ms, last_offset, newest_ms";
@@ -117,6 +120,9 @@ pub(super) fn note(sql: &dyn Sql, batches: &[Batch], locked: &[(i64, i64)]) -> R
             reading.newest_ms = reading.newest_ms.max(write.received_ms);
         }
     }
+    if readings.is_empty() || !sql.is_writable(READINGS)? {
+        return Ok(());
+    }
     let mut rows = Vec::new();
     for ((number, rules), reading) in &readings {
         rows.push(values![
@@ -134,6 +140,9 @@ pub(super) fn note(sql: &dyn Sql, batches: &[Batch], locked: &[(i64, i64)]) -> R
 
 /// Forgets the records from `next` on, which the log has lost. A later revision may start at their offsets.
 pub(super) fn truncate(sql: &dyn Sql, source: Source, next: i64) -> Result<(), StoreError> {
+    if !sql.is_writable(READINGS)? {
+        return Ok(());
+    }
     let Some(row) = sources::all(sql)?.into_values().find(|row| row.source == source) else { return Ok(()) };
     let values = values![row.number, next];
     sql.execute("DELETE FROM readings WHERE source = $1 AND first_offset >= $2", &values)?;
@@ -158,7 +167,10 @@ pub(super) fn read(sql: &dyn Sql) -> Result<Input, StoreError> {
         }))
     };
     let select = format!("SELECT {COLUMNS} FROM readings ORDER BY source, revision, digest");
-    let readings = collect(sql, &select, &[], read_row)?.into_iter().flatten().collect();
+    let mut readings = Vec::new();
+    if sql.is_writable(READINGS)? {
+        readings.extend(collect(sql, &select, &[], read_row)?.into_iter().flatten());
+    }
     let sources = sources.into_values().map(|row| (row.source, (row.topic, row.position.next))).collect();
     Ok(Input { sources, readings, removals, generation: generation(sql)? })
 }
@@ -173,6 +185,9 @@ pub(super) fn clear(sql: &dyn Sql, expected_generation: i64) -> Result<bool, Sto
         return Ok(false);
     }
     sql.truncate(&TABLES)?;
+    if sql.is_writable(READINGS)? {
+        sql.truncate(&[READINGS])?;
+    }
     sql.execute("UPDATE totals SET checks = checks + 1", &[])?;
     Ok(true)
 }

@@ -90,6 +90,9 @@ pub trait Sql {
     /// Deletes the rows that have these values in `columns`.
     fn delete(&self, table: &str, columns: &[&str], keys: &[Vec<Value<'_>>]) -> Result<(), StoreError>;
 
+    /// Whether the table exists, and the store's user may write to it.
+    fn is_writable(&self, table: &str) -> Result<bool, StoreError>;
+
     /// Deletes all rows of the tables.
     fn truncate(&self, tables: &[&str]) -> Result<(), StoreError>;
 

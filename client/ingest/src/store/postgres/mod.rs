@@ -418,6 +418,7 @@ impl Database for PostgresStore {
                 schema::prepare(&client, self.is_opening).await?;
                 if is_new {
                     schema::add_missing_keys(&client).await?;
+                    schema::warn_without_readings(&client).await?;
                 }
                 client.batch_execute("COMMIT").await?;
             }

@@ -77,7 +77,8 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
                to_regclass('strandline_ingest.totals') IS NOT NULL, \
                to_regclass('strandline_ingest.old_events') IS NOT NULL, \
                to_regclass('strandline_ingest.removals') IS NOT NULL, \
-               to_regclass('strandline_ingest.readings') IS NOT NULL";
+               to_regclass('strandline_ingest.readings') IS NOT NULL, \
+               has_schema_privilege(to_regnamespace('strandline_ingest')::oid, 'CREATE') IS NOT FALSE";
     let has = client.query_typed_one(has, &[]).await?;
     if !has.try_get::<_, bool>(0)? {
         client.batch_execute("CREATE SCHEMA strandline_ingest").await?;
@@ -113,7 +114,9 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     if prepared.is_ok() && !has.try_get::<_, bool>(3)? {
         client.batch_execute(&added_tables(&DIALECT)).await?;
     }
-    if prepared.is_ok() && !has.try_get::<_, bool>(4)? {
+    let has_readings: bool = has.try_get(4)?;
+    let may_create: bool = has.try_get(5)?;
+    if prepared.is_ok() && !has_readings && may_create {
         client.batch_execute(&readings_table(&DIALECT)).await?;
     }
     prepared
@@ -141,6 +144,19 @@ pub(super) async fn add_missing_keys(client: &Client) -> Result<(), StoreError> 
                 "cannot add the primary key that a publication of the table needs; let its owner run: {statement}"
             );
         }
+    }
+    Ok(())
+}
+
+/// Logs the statements for the owner if the role cannot write to `readings`. The store works without that table.
+pub(super) async fn warn_without_readings(client: &Client) -> Result<(), StoreError> {
+    let select = "SELECT 1 WHERE has_table_privilege(to_regclass('readings')::oid, 'INSERT')";
+    if client.query_typed(select, &[]).await?.is_empty() {
+        let create = readings_table(&DIALECT).split_whitespace().collect::<Vec<_>>().join(" ");
+        tracing::warn!(
+            "the ingest store cannot notice rules that arrive after their events; let its owner run: \
+             SET search_path = strandline_ingest; {create} GRANT ALL ON readings TO GATEWAY_ROLE;"
+        );
     }
     Ok(())
 }

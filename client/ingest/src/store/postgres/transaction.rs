@@ -1,6 +1,6 @@
 //! Runs the shared statements in PostgreSQL. A list becomes one statement with an array for each column.
 
-use crate::store::sql::{EachRow, Row, Sql, Value};
+use crate::store::sql::{EachRow, Row, Sql, Value, collect, values};
 use crate::store::{StoreError, Tenant};
 use bytes::BytesMut;
 use futures::TryStreamExt;
@@ -41,6 +41,12 @@ impl OpenTransaction {
         };
         let result = self.runtime.block_on(self.abandoned.run_until_cancelled(all));
         result.unwrap_or_else(|| Err(StoreError::OutOfOrder("the call was abandoned".into())))
+    }
+
+    /// Whether the table exists, and the role has this privilege on it.
+    fn has_privilege(&self, table: &str, privilege: &str) -> Result<bool, StoreError> {
+        let select = "SELECT 1 WHERE has_table_privilege(to_regclass($1)::oid, $2)";
+        Ok(!collect(self, select, &values![table, privilege], |_| Ok(()))?.is_empty())
     }
 
     /// Runs the statement that `statement` makes of a table `input` with these rows and the columns `c1`, `c2` …
@@ -110,8 +116,17 @@ impl Sql for OpenTransaction {
         self.run_with_input(keys, statement, &mut |_| Ok(()))
     }
 
+    fn is_writable(&self, table: &str) -> Result<bool, StoreError> {
+        self.has_privilege(table, "INSERT")
+    }
+
     fn truncate(&self, tables: &[&str]) -> Result<(), StoreError> {
-        self.execute(&format!("TRUNCATE {}", tables.join(", ")), &[])
+        for table in tables {
+            // Deleting the rows of a large table may exceed the deadline.
+            let verb = if self.has_privilege(table, "TRUNCATE")? { "TRUNCATE" } else { "DELETE FROM" };
+            self.execute(&format!("{verb} {table}"), &[])?;
+        }
+        Ok(())
     }
 
     fn lock_rollups(&self, tenant: &Tenant, wait: bool) -> Result<bool, StoreError> {

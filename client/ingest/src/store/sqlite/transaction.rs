@@ -61,6 +61,10 @@ impl Sql for OpenTransaction<'_> {
         self.query_each(&statement, keys, &mut |_| Ok(()))
     }
 
+    fn is_writable(&self, _: &str) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
     fn truncate(&self, tables: &[&str]) -> Result<(), StoreError> {
         tables.iter().try_for_each(|table| self.execute(&format!("DELETE FROM {table}"), &[]))
     }
