@@ -14,11 +14,11 @@
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
-use super::archive::{Archive, rebuild};
-use super::cluster_rules::Follower;
+use super::archive::{Archive, LEDGER, rebuild};
+use super::cluster_rules::{Follower, RULES};
 use super::config::{IngestConfig, StoreLocation};
 use super::copies::first_pass::FirstPass;
-use super::copies::ledger::LedgerWait;
+use super::copies::order::Dependency;
 use super::copies::{self, restore};
 use super::dead_letters::SentLetters;
 use super::local_topics::LocalTopics;
@@ -424,7 +424,8 @@ impl Ingest {
             processor,
             next: BTreeMap::new(),
             membership: None,
-            ledger: LedgerWait::default(),
+            rules: Dependency::on(RULES),
+            ledger: Dependency::on(LEDGER),
             store: store.clone(),
             began: Instant::now(),
             sources,

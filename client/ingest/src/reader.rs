@@ -6,10 +6,11 @@
 //! reader goes back.
 
 use super::archive::rebuild;
-use super::copies::ledger::LedgerWait;
+use super::copies::order::Dependency;
 use super::pipeline::Ingest;
 use super::processor::{DeadLetterData, Processor, Work};
 use super::progress::Progress;
+use super::record;
 use super::store::{Batch, Position, Source, Store};
 use super::topics::{Shape, TopicManager};
 use bytes::Bytes;
@@ -46,7 +47,8 @@ pub(super) struct Reader<'a> {
     pub(super) next: BTreeMap<Source, i64>,
     /// Member id and generation for which `next` is valid.
     pub(super) membership: Option<(String, i32)>,
-    pub(super) ledger: LedgerWait,
+    pub(super) rules: Dependency,
+    pub(super) ledger: Dependency,
     /// Start of the last transaction.
     pub(super) began: Instant,
 }
@@ -101,7 +103,8 @@ impl Reader<'_> {
         let gaps = work.batches.iter().filter(|batch| rebuild::has_gap(batch));
         let ends =
             gaps.map(|batch| (batch.source, Position { next: batch.next, epoch: batch.epoch })).collect();
-        self.ledger.cover(self.ingest, ends).await?;
+        let ingest = self.ingest;
+        self.ledger.cover(ingest, ends, || rebuild::may_be_trimmed(ingest)).await?;
         let mut lacks = false;
         for batch in &work.batches {
             lacks |= rebuild::is_archived(self.ingest, batch).await.map_err(|error| error.to_string())?;
@@ -280,12 +283,15 @@ impl Reader<'_> {
         let mut batches: BTreeMap<Source, Batch> = BTreeMap::new();
         let mut letter_data = BTreeMap::new();
         let mut located = Vec::with_capacity(records.len());
+        let mut ends = BTreeMap::new();
         for record in records {
             let partition = record.topic_partition();
             let source =
                 self.sources.get(&partition).ok_or_else(|| format!("partition {partition} is new"))?;
             located.push((*source, record));
+            ends.insert(*source, Position { next: record.offset + 1, epoch: record.leader_epoch });
         }
+        self.rules.cover(self.ingest, ends, || records.iter().any(record::needs_rules)).await?;
         let writes = self.ingest.writes_of(&located).await.map_err(|error| error.to_string())?;
         for ((source, record), write) in located.into_iter().zip(writes) {
             let batch = batches.entry(source).or_insert_with(|| Batch {

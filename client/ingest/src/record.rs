@@ -246,6 +246,12 @@ pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Optio
     })
 }
 
+/// Whether [`read_with`] needs rules for this record.
+pub(super) fn needs_rules(record: &ConsumerRecord) -> bool {
+    let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
+    &*record.topic != REJECTED && own(&value).is_none()
+}
+
 /// Normalises the `value` of a record that another program wrote. `is_damaged` is true if it was not UTF-8.
 fn foreign(
     record: &ConsumerRecord,

@@ -8,7 +8,7 @@
 //!
 //! So the order in which a restore or a link fills the topics does not matter for the final sums. A revision that is
 //! made in this cluster starts at the end of the log, and so makes no store stale. Neither does a new removal, which a
-//! store carries out whenever it learns of it.
+//! store carries out whenever it learns of it, nor the loss of `ingest.rules`.
 
 use crate::archive::rebuild;
 use crate::cluster_rules::{History, RULES};
@@ -25,6 +25,8 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a failed check of the records, in multiples of its duration. It may read the whole store and archive.
 const PAUSE_FACTOR: u32 = 4;
+/// Maximum number of removals that one error names. The next error names the others.
+const MAX_NAMED_REMOVALS: usize = 100;
 
 /// Why a stale store is closed.
 const STALE: &str = "the store was built with other rules or removals than the cluster has";
@@ -99,19 +101,23 @@ impl Ingest {
         }
     }
 
+    /// Whether a store with this input is stale, if the history is complete.
     async fn contradicts(&self, history: &History, input: &Input, topics: &Topics) -> Result<bool, String> {
         let current = topics.shape().0.map(|(id, _)| id);
+        let mut is_contradicted = false;
+        let mut has_lost_records = !lost_removals(history, input).is_empty();
         for reading in &input.readings {
             if history.contradicts(reading, current.contains(&reading.source.topic_id)) {
-                return Ok(true);
+                is_contradicted = true;
+                has_lost_records |= history.lacks_revision_of(reading);
             }
         }
-        let known: BTreeSet<&str> = history.removals().all().map(|removal| removal.id.as_str()).collect();
-        if input.removals.iter().all(|id| known.contains(id.as_str())) {
-            return Ok(false);
+        if has_lost_records {
+            // A copy follows its primary. Elsewhere the store knows more than the topic: a rebuild would read events
+            // with the wrong rules, and bring erased ones back.
+            return self.topics.are_copies().await;
         }
-        // A copy follows its primary. Elsewhere the topic has lost the removal, which must not bring erased events back.
-        self.topics.are_copies().await
+        Ok(is_contradicted)
     }
 
     /// Fails unless the log or the archive has the record of every event in the store.
@@ -120,10 +126,32 @@ impl Ingest {
         let lost = lost.map_err(|error| format!("{STALE}, and cannot be rebuilt yet: {error}"))?;
         let Some((source, offset)) = lost else { return Ok(()) };
         let topic = input.sources.get(&source).map_or("", |(topic, _)| topic.as_str());
+        let statements =
+            statements_to_keep(store, &lost_removals(&self.cluster_rules.known_history(), input));
         Err(format!(
             "{STALE}, and cannot be rebuilt: neither the log nor the archive has all its records, such as offset \
-             {offset} of {topic}-{}; nothing was deleted; see the manual's page develop/ingest-stores, rebuild a store",
+             {offset} of {topic}-{}; nothing was deleted; see the manual's page develop/ingest-stores, rebuild a \
+             store; to keep its sums, run this in its database: {statements}",
             source.partition
         ))
     }
+}
+
+/// The ids of the removals that a store has carried out, and that the history lacks.
+fn lost_removals<'a>(history: &History, input: &'a Input) -> Vec<&'a str> {
+    let known: BTreeSet<&str> = history.removals().all().map(|removal| removal.id.as_str()).collect();
+    input.removals.iter().map(String::as_str).filter(|id| !known.contains(id)).collect()
+}
+
+/// The SQL with which an operator accepts the sums of a stale store. The other removals must stay, because the store
+/// would carry them out again.
+fn statements_to_keep(store: &dyn Store, lost_removals: &[&str]) -> String {
+    let schema = if store.shared() { "strandline_ingest." } else { "" };
+    let mut statements = format!("DELETE FROM {schema}readings;");
+    if !lost_removals.is_empty() {
+        // The ids are alphanumeric.
+        let ids = lost_removals[..lost_removals.len().min(MAX_NAMED_REMOVALS)].join("', '");
+        statements.push_str(&format!(" DELETE FROM {schema}removals WHERE id IN ('{ids}');"));
+    }
+    statements
 }

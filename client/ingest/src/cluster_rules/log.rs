@@ -25,9 +25,9 @@
 
 use super::ClusterRules;
 use super::document::FileRules;
-use crate::copies::existed_at;
+use crate::copies::{MAX_SKEW_MS, existed_at};
 use crate::removal::{Removal, Removals};
-use crate::store::{Reading, Source};
+use crate::store::{AppliedRules, Reading, Source};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
@@ -149,6 +149,16 @@ impl Revision {
     /// The rules.
     pub fn document(&self) -> ClusterRules {
         self.announcement().document
+    }
+
+    /// Whether this is the first import of a file, made when the records of a reading existed already. It applies to
+    /// them in new stores, but must not change the sums of a running cluster.
+    fn is_import_after(&self, reading: &Reading) -> bool {
+        let is_first_import = self.number == 1 && self.is_import;
+        // Gateways read on until they notice the import, and the clocks of producers differ.
+        let is_later =
+            reading.first_ms <= self.time_ms && reading.newest_ms <= self.time_ms.saturating_add(MAX_SKEW_MS);
+        is_first_import && is_later && reading.rules.revision == 0
     }
 
     fn announcement(&self) -> Announcement {
@@ -292,10 +302,6 @@ impl History {
     /// Whether this history gives some records of a reading other rules than they were read with. It is false for every
     /// reading that was made with this history. `is_current` says whether the topic of the records still exists.
     pub(crate) fn contradicts(&self, reading: &Reading, is_current: bool) -> bool {
-        if self.revisions.is_empty() && reading.rules.revision == 0 {
-            // Each gateway has used its own file.
-            return false;
-        }
         // The revision grows with both the offset and the timestamp.
         let first = self.revision_at(reading.source, reading.first_offset, reading.first_ms);
         let last = self.revision_at(reading.source, reading.last_offset, reading.newest_ms);
@@ -304,10 +310,21 @@ impl History {
                 // The offsets of a later topic say nothing about the records of a deleted one.
                 let applies =
                     is_current || self.starts[number as usize - 1].topic_id == reading.source.topic_id;
-                applies && revision.reading_digest != reading.rules.digest
+                applies
+                    && revision.reading_digest != reading.rules.digest
+                    && !revision.is_import_after(reading)
             }
-            None => is_current && *DEFAULT_DIGEST != reading.rules.digest,
+            // While the cluster had no rules, each gateway has used its own file.
+            None => is_current && reading.rules.revision > 0 && *DEFAULT_DIGEST != reading.rules.digest,
         })
+    }
+
+    /// Whether a reading was made with a revision that this history lacks. Further records of the topic can only give
+    /// an event a later revision.
+    pub(crate) fn lacks_revision_of(&self, reading: &Reading) -> bool {
+        let AppliedRules { revision: number, digest } = reading.rules;
+        let has_other_rules = self.get(number).is_some_and(|revision| revision.reading_digest != digest);
+        has_other_rules || self.revision_at(reading.source, reading.first_offset, reading.first_ms) < number
     }
 
     pub(super) fn has_room(&self, record: &[u8]) -> bool {
@@ -435,7 +452,7 @@ mod tests {
     fn reading(revision: u64, client: &str) -> Reading {
         Reading {
             source: Source { topic_id: TOPIC, partition: 0 },
-            rules: crate::store::AppliedRules { revision, digest: rules(client).reading_digest() },
+            rules: AppliedRules { revision, digest: rules(client).reading_digest() },
             first_offset: 10,
             first_ms: 500,
             last_offset: 19,
@@ -460,6 +477,31 @@ mod tests {
         assert!(history(&[]).contradicts(&reading(1, "a"), true), "the revision was cut");
         assert!(!history(&[]).contradicts(&reading(0, "of a file"), true));
         assert!(!history(&[announce(1, rules("a"), Some(file("a")))]).contradicts(&reading(0, "a"), true));
+    }
+
+    #[test]
+    fn the_first_rules_contradict_only_records_that_were_written_after_them() {
+        let set = history(&[revision(1, "a"), start(1, &[20])]);
+        assert!(!set.contradicts(&reading(0, "of a file"), true));
+
+        let imported = history(&[announce(1, rules("a"), Some(file("a")))]);
+        let time_ms = imported.revisions[0].time_ms;
+        let contradicts = |first_ms: i64, newest_ms: i64| {
+            imported.contradicts(&Reading { first_ms, newest_ms, ..reading(0, "default") }, true)
+        };
+        assert!(!contradicts(time_ms, time_ms + 1_000));
+        assert!(contradicts(time_ms + 1, time_ms + 1_000));
+        assert!(contradicts(time_ms, time_ms + 2 * MAX_SKEW_MS));
+    }
+
+    #[test]
+    fn a_lost_revision_is_told_from_a_late_one() {
+        let lacks = |records: &[Bytes]| history(records).lacks_revision_of(&reading(1, "a"));
+        assert!(!lacks(&[revision(1, "a"), start(1, &[10]), revision(2, "b"), start(2, &[10])]));
+        assert!(lacks(&[]));
+        assert!(lacks(&[revision(1, "a"), start(1, &[20])]), "the same rules were set again");
+        assert!(lacks(&[revision(1, "b"), start(1, &[10])]));
+        assert!(!history(&[]).lacks_revision_of(&reading(0, "of a file")));
     }
 
     #[test]

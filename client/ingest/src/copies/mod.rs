@@ -7,10 +7,10 @@
 //! |---|---|
 //! | [`restore`] | the whole pipeline, until a restore has ended |
 //! | [`first_pass`] | a new store, until a link has copied the records that existed before |
-//! | [`ledger`] | batches with a gap, until a link has copied the ledger that lists the trimmed records |
+//! | [`order`] | single batches, until a link has copied the rules and the ledger that belong to them |
 
 pub(crate) mod first_pass;
-pub(crate) mod ledger;
+pub(crate) mod order;
 pub(crate) mod restore;
 
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::unfinished::{assert_refuses, original};
 use super::*;
-use crate::common::{assert_says, client_builder, tempdir};
+use crate::common::{assert_says, client_builder, installed, tempdir};
 use crate::ingest_archive::{set_rules, wait_until_trimmed};
 use crate::ingest_webhooks::receiver::{Receiver, SECRET};
 use crate::postgres::Postgres;
@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::VecDeque;
+use std::process::Command;
 use strandline_client::{ConsumerRecord, OffsetSpec, ReadOptions, Record, TopicPartition};
 use tokio::runtime::Runtime;
 
@@ -163,11 +164,17 @@ fn after_any_order_of_arrival_a_store_equals_a_new_one_with_postgresql() {
 }
 
 /// Writes a revision that counts `gross` from the first record on, as if it had arrived after its events.
-pub(super) fn append_late_rules(cli: &Cli, number: u64, webhooks: &[Value]) {
+fn append_late_rules(cli: &Cli, number: u64, webhooks: &[Value]) {
+    append_rules(cli, number, webhooks, &[]);
+}
+
+/// Writes a revision that counts `gross` from these offsets on.
+pub(super) fn append_rules(cli: &Cli, number: u64, webhooks: &[Value], offsets: &[i64]) {
     let document = json!({ "rules": { "amount_fields": ["gross", "amount"] }, "webhooks": webhooks });
     let revision =
         json!({ "number": number, "author": "a", "comment": "", "time_ms": 1, "document": document });
-    let start = json!({ "revision": number, "topic_id": vec![0; 16], "time_ms": 1, "offsets": [] });
+    let start =
+        json!({ "revision": number, "topic_id": vec![0; 16], "time_ms": i64::MAX, "offsets": offsets });
     let records = [
         json!({ "strandline_rules": 1, "revision": revision }),
         json!({ "strandline_rules": 1, "start": start }),
@@ -269,4 +276,95 @@ fn a_rejoin_undoes_the_rules_and_removals_that_it_cuts() {
             [&east, &west].map(|cluster| query(&cluster.http(1), "/get_status")["contents"].take());
         old["total"] == "110" && old == new
     });
+}
+
+#[test]
+fn the_first_import_of_a_file_leaves_the_sums_of_a_running_cluster() {
+    let cluster = Dev::start(1);
+    produce_raw(&cluster.cli(), "first", r#""amount":1,"net":10"#);
+    wait_for("the first event", || sum(&cluster.http(1)) == 1);
+    let file = cluster.dir.path().join("gateway.toml").display().to_string();
+    std::fs::write(&file, "[ingest.rules]\namount_fields = ['net', 'amount']").unwrap();
+    let _gateway = Gateway::start_with(&cluster.bootstrap(), &["--ingest-config", &file]);
+    wait_for("the import", || query(&cluster.http(1), "/get_status")["rules"]["revision"] == 1);
+    // A store compares its rules before it opens.
+    let cluster = cluster.restart_with(1);
+    assert_eq!(sum(&cluster.http(1)), 1);
+}
+
+#[test]
+fn the_loss_of_the_rules_changes_no_sum_and_brings_no_erased_event_back() {
+    let cluster = bare_cluster();
+    let cli = cluster.cli();
+    let store = format!("sqlite:{}", cluster.dir.path().join("store").display());
+    let start = || Gateway::start_with(&cli.bootstrap, &["--ingest-store", &store]);
+    let rules = "[rules]\namount_fields = ['net', 'amount']";
+    set_rules(&cli, rules);
+    let gateway = start();
+    produce_raw(&cli, "erased", r#""amount":1000,"net":1000"#);
+    wait_for("the first event", || sum(&gateway.address) == 1000);
+    send(&gateway.address, "POST", "/api/tenants/erase", r#"{"tenant":"default"}"#);
+    produce_raw(&cli, "kept", r#""amount":1,"net":10"#);
+    wait_for("the second event", || sum(&gateway.address) == 10);
+    assert_eq!(gateway.stop(), Some(0));
+
+    cluster.ok(&["topic", "delete", RULES]);
+    assert_eq!(sum(&start().address), 10);
+    set_rules(&cli, rules);
+    assert_eq!(sum(&start().address), 10);
+}
+
+/// Waits until the store of node 1 is closed for good, and runs the statements that its error recommends.
+fn keep_sums(cluster: &Dev) {
+    let mut statements = None;
+    wait_for("the remedy", || {
+        let status = query(&cluster.http(1), "/get_status");
+        let error = status["store"]["error"].as_str().unwrap_or_default();
+        statements = error.split_once("in its database: ").map(|(_, statements)| statements.to_owned());
+        statements.is_some()
+    });
+    let file = cluster.data_dir().join("node-1/ingest.sqlite");
+    let ran = Command::new("sqlite3").arg(file).arg(".timeout 60000").args(statements).output().unwrap();
+    assert!(ran.status.success(), "{ran:?}");
+}
+
+#[test]
+fn a_store_that_cannot_undo_a_cut_removal_opens_after_the_remedy_in_its_error() {
+    if !installed(&["sqlite3"]) {
+        return;
+    }
+    let east = original();
+    send(&east.http(1), "POST", "/api/events", r#"{"client":"typo","amount":5,"date":"2024-03-01"}"#);
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
+    assert_eq!(sum(&west.http(1)), 15);
+    west.ok(&["mirror", "promote", "--yes"]);
+    east.ok(&["topic", "purge", EVENTS]);
+    send(&east.http(1), "DELETE", "/api/events?clientId=typo", "");
+    east.ok(&["mirror", "rejoin", "--from", &west.bootstrap()]);
+    keep_sums(&east);
+    assert_eq!(sum(&east.http(1)), 10);
+}
+
+/// `released/ingest/make` has written the data.
+#[test]
+fn a_released_store_with_a_trimmed_log_keeps_its_sums() {
+    if !installed(&["tar", "gzip", "sqlite3"]) {
+        return;
+    }
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ingest/e06956c7.tar.gz");
+    let directory = tempdir().unwrap();
+    let unpacked = Command::new("tar").args(["-xzf", archive, "-C"]).arg(directory.path()).status();
+    assert!(unpacked.unwrap().success());
+    let cluster = Dev::start_on(directory, 1, &[]);
+    assert_eq!(sum(&cluster.http(1)), 11);
+    set_rules(&cluster.cli(), "[rules]\namount_fields = ['price', 'amount']");
+    produce_raw(&cluster.cli(), "third", r#""price":100"#);
+    wait_for("the new event", || sum(&cluster.http(1)) == 111);
+    let cluster = cluster.restart_with(1);
+    assert_eq!(sum(&cluster.http(1)), 111);
+
+    append_late_rules(&cluster.cli(), 3, &[]);
+    keep_sums(&cluster);
+    assert_eq!(sum(&cluster.http(1)), 111);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::common::{GUARD, assert_says};
-use crate::ingest_archive::set_rules;
+use crate::ingest_archive::{set_rules, wait_until_trimmed};
 use strandline_client::{Record, Transaction};
 
 const MARKER: &str = "ingest.restoring";
@@ -117,7 +117,8 @@ fn a_new_store_waits_for_a_link_that_is_behind_and_an_old_one_does_not() {
     set_rules(&east.cli(), "[rules]\namount_fields = ['gross', 'amount']");
     produce_raw(&east.cli(), "second", r#""net":1,"gross":100"#);
     west.ok(&["mirror", "resume"]);
-    wait_for("the second event", || sum(&west.http(1)) == 110);
+    wait_for("the second event", || sum(&west.http(1)) != 10);
+    assert_eq!(sum(&west.http(1)), 110);
 
     // After a restart without the primary, the nodes do not know what the copy lacks.
     west.ok(&["mirror", "pause"]);
@@ -149,13 +150,13 @@ fn an_unfinished_restore_stops_no_other_topic_and_is_reported() {
     assert_says(&String::from_utf8_lossy(&report.stdout), &["Restore unfinished", MARKER]);
 }
 
-#[test]
-fn a_backup_of_a_mirror_is_incomplete_until_the_link_has_caught_up() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_a_mirror_is_incomplete_only_until_the_link_has_caught_up_once() {
     let east = Dev::start(1);
     east.ok(&["topic", "create", "orders", "--partitions", "1"]);
     // At the link's rate, these records take an hour.
-    east.cli()
-        .produce_ok(&["orders", "--compression", "none"], &format!("{}\n", "x".repeat(100_000)).repeat(40));
+    let records = format!("{}\n", "x".repeat(100_000)).repeat(40);
+    east.cli().produce_ok(&["orders", "--compression", "none"], &records);
     let west = Dev::start(1);
     west.ok(&["mirror", "start", "--no-wait", "--rate", "1KB", "--from", &east.bootstrap()]);
     wait_for("the topic", || west.run(&["topic", "describe", "orders"]).status.success());
@@ -163,31 +164,46 @@ fn a_backup_of_a_mirror_is_incomplete_until_the_link_has_caught_up() {
     west.cli().refuses(&["cluster", "backup", &path("early")], "", 8, &["not finished copying", "orders-0"]);
     west.ok(&["mirror", "start", "--rate", "1GB", "--from", &east.bootstrap()]);
     west.ok(&["cluster", "backup", &path("late")]);
+
+    let _block = block_topic(&east, "orders").await;
+    wait_for("the lag", || west.cli().json(&["mirror", "status"])["records_behind"].as_u64() > Some(0));
+    drop(east);
+    west.ok(&["cluster", "backup", &path("behind")]);
+    // After a restart without the primary, the nodes do not know what the copy lacks.
+    let restarted = path("restarted");
+    let west = west.restart_with(1);
+    assert_says(&warnings(&west.cli(), &["cluster", "backup", &restarted]), &["cannot tell", "orders-0"]);
 }
 
-/// Keeps a link from catching up with the rules: it copies nothing from an open transaction on.
-async fn block_rules(primary: &Dev) -> Transaction {
+/// Keeps a link from catching up with a topic: it copies nothing from an open transaction on.
+async fn block_topic(primary: &Dev, topic: &str) -> Transaction {
     let client = crate::common::client_builder().bootstrap(primary.bootstrap()).build().unwrap();
     let producer =
         client.producer().transactional_id("block").transaction_timeout(5 * GUARD).build().unwrap();
     let transaction = producer.begin().await.unwrap();
-    let record = Record::to("ingest.rules").partition(0).value("skipped");
+    let record = Record::to(topic).partition(0).value("skipped");
     transaction.send_with_handle(record).await.unwrap().await.unwrap();
     transaction
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_corrects_the_events_that_it_has_read_ahead_of_their_rules() {
+async fn a_mirror_with_a_trimmed_log_reads_no_event_ahead_of_its_rules() {
     let east = original();
     let west = Dev::start(1);
     west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
     assert_eq!(sum(&west.http(1)), 10);
-    let block = block_rules(&east).await;
-    super::stale::append_late_rules(&east.cli(), 2, &[]);
+    east.ok(&["topic", "purge", "ingest.events"]);
+    wait_until_trimmed(&west.cli());
+    let block = block_topic(&east, "ingest.rules").await;
+    // `rules set` could not read its revision back behind the open transaction.
+    super::stale::append_rules(&east.cli(), 2, &[], &[1]);
     produce_raw(&east.cli(), "second", r#""net":1,"gross":100"#);
-    wait_for("the event without its rules", || sum(&west.http(1)) == 11);
+    wait_for("the reason", || {
+        assert_eq!(sum(&west.http(1)), 10);
+        query(&west.http(1), "/get_status")["store"].to_string().contains("caught up with ingest.rules")
+    });
     block.abort().await.unwrap();
-    wait_for("both events with the new rules", || sum(&west.http(1)) == 101);
+    wait_for("the second event", || sum(&west.http(1)) == 110);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +211,7 @@ async fn a_mirror_that_is_promoted_without_its_rules_stays_closed() {
     let east = Dev::start(1);
     send(&east.http(1), "POST", "/api/events", r#"{"amount":5,"date":"2024-01-15"}"#);
     east.ok(&["topic", "create", "ingest.rules", "--partitions", "1"]);
-    let _block = block_rules(&east).await;
+    let _block = block_topic(&east, "ingest.rules").await;
     let west = Dev::start(1);
     west.ok(&["mirror", "start", "--no-wait", "--from", &east.bootstrap()]);
     wait_for("all other topics", || {

@@ -1,11 +1,13 @@
-//! Keeps the reader from skipping trimmed records before a link has copied the ledger that lists them.
+//! Restores the order between the events and a topic that they depend on, which a link does not keep.
 //!
-//! The primary writes an entry of the ledger before it trims the log. So a copy of the ledger explains a gap in the
-//! offsets if it was complete at some time after the gap was seen.
+//! The primary writes a revision before the records that it applies to, and an entry of the ledger before it trims
+//! the log. So a copy of these topics suffices for a record if it was complete at some time after the record arrived.
+//!
+//! Without the wait for the rules, an ordinary change would make a mirror's store [stale](crate::staleness). It could
+//! not be rebuilt once retention has deleted a record.
 
 use super::first_pass::is_pulled;
 use super::{LINK_REMEDY, POLL_INTERVAL};
-use crate::archive::{LEDGER, rebuild};
 use crate::pipeline::Ingest;
 use crate::record::EVENTS;
 use crate::store::{Position, Source};
@@ -19,22 +21,28 @@ const DISCOVERY: Duration = Duration::from_secs(4);
 /// Duration from which a wait is shown as a problem.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// The wait for a ledger that is not older than the events that are read.
-#[derive(Default)]
-pub(crate) struct LedgerWait {
+/// A topic that must not be older than the events that are read.
+pub(crate) struct Dependency {
+    topic: &'static str,
     /// The leader epochs for which `may_be_copy` holds. A partition gets a new epoch when it becomes a copy.
     epochs: BTreeMap<Source, i32>,
     may_be_copy: bool,
-    /// The offsets below which the ledger is known to suffice.
+    /// The offsets below which the topic is known to suffice.
     covered: BTreeMap<Source, i64>,
 }
 
-impl LedgerWait {
-    /// Waits until the ledger explains the gaps before `ends`, which have been fetched.
+impl Dependency {
+    pub(crate) fn on(topic: &'static str) -> Self {
+        Dependency { topic, epochs: BTreeMap::new(), may_be_copy: false, covered: BTreeMap::new() }
+    }
+
+    /// Waits until the topic suffices for the records before `ends`, which have been fetched. `is_needed` says whether
+    /// they depend on it.
     pub(crate) async fn cover(
         &mut self,
         ingest: &Ingest,
         ends: BTreeMap<Source, Position>,
+        is_needed: impl Fn() -> bool,
     ) -> Result<(), String> {
         if ends.iter().any(|(source, end)| self.epochs.get(source) != Some(&end.epoch)) {
             // The status of a link waits for nodes that are down, which must not delay a failover.
@@ -45,7 +53,7 @@ impl LedgerWait {
             self.epochs.extend(ends.iter().map(|(source, end)| (*source, end.epoch)));
         }
         let is_covered = ends.iter().all(|(source, end)| self.covered.get(source) >= Some(&end.next));
-        if !self.may_be_copy || is_covered || !rebuild::may_be_trimmed(ingest) {
+        if !self.may_be_copy || is_covered || !is_needed() {
             return Ok(());
         }
         self.may_be_copy = link_of_events(ingest).await?.is_some();
@@ -56,32 +64,33 @@ impl LedgerWait {
         let topics = ingest.topics.get().await.map_err(|error| error.to_string())?;
         let topics = topics.ok_or("the topics are missing")?;
         let log_ends = ingest.topics.ends(&topics).await.unwrap_or_default();
-        let waited = Self::wait(ingest).await;
+        let waited = self.wait(ingest).await;
         *ingest.link_delay.lock() = None;
         waited?;
         self.covered = log_ends;
         Ok(())
     }
 
-    /// Waits until the ledger has all records that the primary had at the call, or the events are no longer copied.
-    async fn wait(ingest: &Ingest) -> Result<(), String> {
+    /// Waits until the topic has all records that the primary had at the call, or the events are no longer copied.
+    async fn wait(&self, ingest: &Ingest) -> Result<(), String> {
         let began = Instant::now();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let elapsed = began.elapsed();
             let link = link_of_events(ingest).await?;
-            if link.is_none_or(|link| Self::was_complete_within(&link, elapsed)) {
+            if link.is_none_or(|link| self.was_complete_within(&link, elapsed)) {
                 return Ok(());
             }
             if elapsed > REPORT_AFTER {
-                let why = format!("events wait until the link has caught up with {LEDGER}; {LINK_REMEDY}");
+                let why =
+                    format!("events wait until the link has caught up with {}; {LINK_REMEDY}", self.topic);
                 *ingest.link_delay.lock() = Some(why);
             }
         }
     }
 
-    fn was_complete_within(link: &LinkStatus, elapsed: Duration) -> bool {
-        let Some(topic) = link.topic(LEDGER) else {
+    fn was_complete_within(&self, link: &LinkStatus, elapsed: Duration) -> bool {
+        let Some(topic) = link.topic(self.topic) else {
             return !link.listing && elapsed >= DISCOVERY;
         };
         // Before the first catch-up, `behind` is only an estimate from timestamps.
