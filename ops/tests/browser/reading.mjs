@@ -117,7 +117,7 @@ test("no node can stop while another one is shown as failed", async () => {
     const nodes = document.querySelector(".nodes");
     window.wrong = [];
     const look = () => /Not responding|Down/.test(nodes.textContent) && nodes.textContent.includes("can stopyes") && window.wrong.push(nodes.textContent);
-    new MutationObserver(look).observe(nodes, { subtree: true, childList: true, characterData: true });
+    new window.MutationObserver(look).observe(nodes, { subtree: true, childList: true, characterData: true });
   });
   const frozen = cluster.pid(3);
   process.kill(frozen, "SIGSTOP");

@@ -23,7 +23,7 @@ mod permissions;
 mod plan;
 mod quotas;
 #[cfg(test)]
-mod reading_tests;
+mod tests;
 mod report;
 mod schemas;
 mod settings;
