@@ -11,6 +11,7 @@ macro_rules! for_replies {
             AcknowledgeResponse { }
             AddStraysResponse { }
             AdminResponse { }
+            BeginLoginResponse { }
             CancelMovesResponse { }
             CheckAccessResponse { }
             CheckLinkResponse { }
@@ -20,6 +21,7 @@ macro_rules! for_replies {
             CountTrafficResponse { }
             CreateTopicResponse { }
             DeleteRecordsResponse { log_start_offset }
+            DeleteRoleResponse { }
             DeleteSchemasResponse { }
             DeleteUserResponse { }
             DescribeBottlenecksResponse { }
@@ -32,10 +34,12 @@ macro_rules! for_replies {
             DescribeReplicationResponse { }
             DescribeTopicConfigsResponse { }
             DrainProgressResponse { }
+            EndUserLoginsResponse { }
             ExportQueueResponse { }
             ExportUsersResponse { }
             FetchPartitionResult { }
             FindCoordinatorResponse { }
+            FinishLoginResponse { }
             GetSchemaResponse { }
             HeartbeatResponse { }
             InitProducerIdResponse { producer_id producer_epoch }
@@ -51,6 +55,7 @@ macro_rules! for_replies {
             ListOffsetsResult { offset timestamp_ms leader_epoch }
             ListQueuesResponse { }
             ListRegistryResponse { }
+            ListRolesResponse { }
             ListSettingsResponse { }
             ListUsersResponse { }
             MovedTopicsResponse { }

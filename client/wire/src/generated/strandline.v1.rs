@@ -2233,6 +2233,29 @@ pub struct WhoAmIResponse {
     /// only for a client that may describe the cluster; older nodes send none
     #[prost(message, optional, tag = "9")]
     pub hidden: ::core::option::Option<HiddenKinds>,
+    /// absent without roles and groups
+    #[prost(message, optional, tag = "10")]
+    pub membership: ::core::option::Option<Membership>,
+    /// `oidc.redirect.url`; empty without single sign-on
+    #[prost(string, tag = "11")]
+    pub sign_on_url: ::prost::alloc::string::String,
+}
+/// The roles of a client, and what its identity provider has said of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Membership {
+    #[prost(string, repeated, tag = "1")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the provider's groups that a role names
+    #[prost(string, repeated, tag = "2")]
+    pub matched_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub unmatched_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// empty: unknown
+    #[prost(string, tag = "4")]
+    pub email: ::prost::alloc::string::String,
+    /// why groups may be missing; empty if nothing says so
+    #[prost(string, tag = "5")]
+    pub groups_problem: ::prost::alloc::string::String,
 }
 /// The kinds of objects of which a list omits at least one, because the client lacks a permission.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2264,6 +2287,9 @@ pub struct GatewayCaller {
     /// the gateway has not checked the call, so a node without rules refuses it
     #[prost(bool, tag = "4")]
     pub must_decide: bool,
+    /// Membership.matched_groups; older gateways send none
+    #[prost(string, repeated, tag = "5")]
+    pub provider_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersRequest {}
@@ -2332,6 +2358,166 @@ pub struct DeleteUserResponse {
     #[prost(uint32, tag = "2")]
     pub rules_removed: u32,
 }
+/// A named set of users and of an identity provider's groups. Rules name it as `Role:NAME`. From metadata version 15 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Role {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// without `User:`
+    #[prost(string, repeated, tag = "2")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub provider_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRolesRequest {
+    #[prost(string, tag = "1")]
+    pub after: ::prost::alloc::string::String,
+}
+/// The next roles in the order of their names; none after the last one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRolesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub roles: ::prost::alloc::vec::Vec<Role>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterRoleRequest {
+    #[prost(message, optional, tag = "1")]
+    pub role: ::core::option::Option<Role>,
+    #[prost(enumeration = "alter_role_request::Mode", tag = "2")]
+    pub mode: i32,
+}
+/// Nested message and enum types in `AlterRoleRequest`.
+pub mod alter_role_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Mode {
+        /// creates the role, or adds these members
+        Add = 0,
+        /// removes these members
+        Remove = 1,
+        /// creates the role, or replaces its members
+        Replace = 2,
+    }
+    impl Mode {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Add => "ADD",
+                Self::Remove => "REMOVE",
+                Self::Replace => "REPLACE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ADD" => Some(Self::Add),
+                "REMOVE" => Some(Self::Remove),
+                "REPLACE" => Some(Self::Replace),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRoleRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// as in DeleteUserRequest
+    #[prost(bool, tag = "2")]
+    pub keep_rules: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRoleResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(uint32, tag = "2")]
+    pub rules_removed: u32,
+}
+/// The first step of single sign-on (OpenID Connect with PKCE). The node keeps no state until FinishLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginLoginRequest {
+    /// S256 of the verifier (RFC 7636, section 4.2)
+    #[prost(string, tag = "1")]
+    pub challenge: ::prost::alloc::string::String,
+    /// another hash of the verifier
+    #[prost(string, tag = "2")]
+    pub nonce: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginLoginResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// the person logs in there
+    #[prost(string, tag = "2")]
+    pub provider_url: ::prost::alloc::string::String,
+    /// the provider sends the browser back to it
+    #[prost(string, tag = "3")]
+    pub redirect_url: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishLoginRequest {
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub verifier: ::prost::alloc::string::String,
+    /// the callback's `iss`, if it has one (RFC 9207)
+    #[prost(string, optional, tag = "3")]
+    pub issuer: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishLoginResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// why the person gets no session; empty if there is one
+    #[prost(string, tag = "2")]
+    pub refused: ::prost::alloc::string::String,
+    /// of the session
+    #[prost(string, tag = "3")]
+    pub token: ::prost::alloc::string::String,
+    /// without `User:`; empty if the provider has not proved a name
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub expires_at_ms: i64,
+    #[prost(message, optional, tag = "6")]
+    pub membership: ::core::option::Option<Membership>,
+}
+/// Ends one session. The token is the permission.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndLoginRequest {
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndUserLoginsRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndUserLoginsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(uint32, tag = "2")]
+    pub sessions_ended: u32,
+}
 /// One rule, or a filter for rules. In a filter, ANY and absent texts match everything.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AclRule {
@@ -2342,7 +2528,7 @@ pub struct AclRule {
     /// `kafka-cluster` for the cluster
     #[prost(string, optional, tag = "3")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
-    /// User:NAME; `User:*` stands for everybody
+    /// User:NAME or Role:NAME; `User:*` stands for everybody
     #[prost(string, optional, tag = "4")]
     pub principal: ::core::option::Option<::prost::alloc::string::String>,
     /// IP address; `*` stands for every one
@@ -2439,6 +2625,9 @@ pub struct CheckAccessResponse {
     /// This node demands less than the request says; another one must decide. Absent: an older release has not compared.
     #[prost(bool, optional, tag = "7")]
     pub undecided: ::core::option::Option<bool>,
+    /// absent without roles and groups
+    #[prost(message, optional, tag = "8")]
+    pub membership: ::core::option::Option<Membership>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountTrafficRequest {
@@ -2748,6 +2937,18 @@ crate::rpc::stubs::message!(ExportUsersResponse);
 crate::rpc::stubs::message!(PutUserRequest);
 crate::rpc::stubs::message!(DeleteUserRequest);
 crate::rpc::stubs::message!(DeleteUserResponse);
+crate::rpc::stubs::message!(ListRolesRequest);
+crate::rpc::stubs::message!(ListRolesResponse);
+crate::rpc::stubs::message!(AlterRoleRequest);
+crate::rpc::stubs::message!(DeleteRoleRequest);
+crate::rpc::stubs::message!(DeleteRoleResponse);
+crate::rpc::stubs::message!(BeginLoginRequest);
+crate::rpc::stubs::message!(BeginLoginResponse);
+crate::rpc::stubs::message!(FinishLoginRequest);
+crate::rpc::stubs::message!(FinishLoginResponse);
+crate::rpc::stubs::message!(EndLoginRequest);
+crate::rpc::stubs::message!(EndUserLoginsRequest);
+crate::rpc::stubs::message!(EndUserLoginsResponse);
 crate::rpc::stubs::message!(ListAclsRequest);
 crate::rpc::stubs::message!(ListAclsResponse);
 crate::rpc::stubs::message!(AddAclsRequest);
@@ -2769,7 +2970,21 @@ crate::rpc::stubs::service! {
     PutUserStream, "/strandline.v1.Access/PutUser"; #[doc =
     "Removes a user. Its connections end at their next request."] unary
     delete_user(DeleteUserRequest) -> DeleteUserResponse, DeleteUserStream,
-    "/strandline.v1.Access/DeleteUser"; unary list_acls(ListAclsRequest) ->
+    "/strandline.v1.Access/DeleteUser"; unary list_roles(ListRolesRequest) ->
+    ListRolesResponse, ListRolesStream, "/strandline.v1.Access/ListRoles"; unary
+    alter_role(AlterRoleRequest) -> AdminResponse, AlterRoleStream,
+    "/strandline.v1.Access/AlterRole"; unary delete_role(DeleteRoleRequest) ->
+    DeleteRoleResponse, DeleteRoleStream, "/strandline.v1.Access/DeleteRole"; #[doc =
+    "Needs no login."] unary begin_login(BeginLoginRequest) -> BeginLoginResponse,
+    BeginLoginStream, "/strandline.v1.Access/BeginLogin"; #[doc =
+    "Redeems the provider's code, and begins a session. Needs no login."] unary
+    finish_login(FinishLoginRequest) -> FinishLoginResponse, FinishLoginStream,
+    "/strandline.v1.Access/FinishLogin"; #[doc =
+    "Needs no login. A session that has ended already is no error."] unary
+    end_login(EndLoginRequest) -> AdminResponse, EndLoginStream,
+    "/strandline.v1.Access/EndLogin"; #[doc = "Ends all sessions of a user."] unary
+    end_user_logins(EndUserLoginsRequest) -> EndUserLoginsResponse, EndUserLoginsStream,
+    "/strandline.v1.Access/EndUserLogins"; unary list_acls(ListAclsRequest) ->
     ListAclsResponse, ListAclsStream, "/strandline.v1.Access/ListAcls"; unary
     add_acls(AddAclsRequest) -> AdminResponse, AddAclsStream,
     "/strandline.v1.Access/AddAcls"; #[doc =
