@@ -12,6 +12,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/package/check", "the archive, the Debian package, the wheel and the container image"),
     ("ops/tests/balance", "a node joins, zones fail and an upgrade runs, all under load"),
     ("ops/tests/browser/run", "the dashboard in Chromium"),
+    ("ops/tests/company-logins", "single sign-on and roles, with a real Keycloak and Chromium"),
     ("ops/tests/compare-with-kafka", "the same requests to Apache Kafka, and the responses compared"),
     ("ops/tests/containers", "the container image and the Compose files, in network namespaces"),
     ("ops/tests/fuzz", "the decoders of untrusted input"),
