@@ -3,7 +3,7 @@
 use super::Finding;
 use super::facts::Facts;
 use super::kinds::*;
-use super::{damage, listeners, partitions, racks};
+use super::{damage, listeners, partitions, racks, sign_on};
 use crate::admin::nodes::{DiskHealth, NodeReport, NodeState, NodeStatus};
 use crate::metadata::Broker;
 use crate::verdict::{Evidence, NodeFault, node_facts};
@@ -35,6 +35,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     }
     racks::examine(facts, &evidence, &mut findings);
     listeners::examine(&facts.survey, &mut findings);
+    sign_on::examine(facts, &mut findings);
     mass_failure(facts, &mut findings);
     suspension(facts, &mut findings);
     clocks(facts, &mut findings);

@@ -96,6 +96,7 @@ kinds! {
     TOO_FEW_RACKS: "too-few-racks", "Too few racks", Notice;
     KEYS_UNEXPECTED: "keys-in-unexpected-partitions", "Keys in unexpected partitions", Notice;
     ORPHANED: "orphaned-files", "Orphaned files", Notice;
+    NAMES_EDITABLE: "user-names-may-be-editable", "User names may be editable", Notice;
     CLIENTS_SLOWED: "clients-slowed", "Clients slowed", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
     GROUP_MISSED: "group-missed-records", "Group missed records", Notice;

@@ -25,6 +25,7 @@ pub(crate) mod listeners;
 mod partitions;
 mod queues;
 mod racks;
+mod sign_on;
 mod transactions;
 
 pub(crate) use examine::{count, end_mass_failure, nodes, some};

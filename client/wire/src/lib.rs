@@ -17,6 +17,8 @@ pub mod rpc;
 pub mod scram;
 #[doc(hidden)]
 pub mod shell;
+#[doc(hidden)]
+pub mod sign_on;
 
 /// Header with the id of the cluster that a call is meant for. A node of another cluster refuses the call, and returns
 /// its own cluster's id in the same header. So does any node that responds to a call without this header.
@@ -68,6 +70,27 @@ pub mod v1 {
     impl std::fmt::Debug for LinkTls {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("LinkTls").finish_non_exhaustive()
+        }
+    }
+
+    /// Shows neither the code nor the verifier.
+    impl std::fmt::Debug for FinishLoginRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("FinishLoginRequest").finish_non_exhaustive()
+        }
+    }
+
+    /// Shows no token.
+    impl std::fmt::Debug for FinishLoginResponse {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("FinishLoginResponse").field("user", &self.user).finish_non_exhaustive()
+        }
+    }
+
+    /// Shows no token.
+    impl std::fmt::Debug for EndLoginRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("EndLoginRequest").finish_non_exhaustive()
         }
     }
 }

@@ -85,8 +85,14 @@ fn generate_wire(directory: &Path) -> io::Result<()> {
         .bytes(["."])
         // A hash map has a different order in each process, and messages must not depend on it.
         .btree_map(["."])
-        // It has passwords and keys.
-        .skip_debug([".strandline.v1.LinkLogin", ".strandline.v1.LinkTls"])
+        // They have passwords, keys, codes or tokens.
+        .skip_debug([
+            ".strandline.v1.LinkLogin",
+            ".strandline.v1.LinkTls",
+            ".strandline.v1.FinishLoginRequest",
+            ".strandline.v1.FinishLoginResponse",
+            ".strandline.v1.EndLoginRequest",
+        ])
         .service_generator(Box::<Stubs>::default())
         .compile_fds(files)
 }

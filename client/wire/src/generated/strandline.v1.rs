@@ -2473,6 +2473,7 @@ pub struct BeginLoginResponse {
     pub redirect_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FinishLoginRequest {
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
@@ -2483,6 +2484,7 @@ pub struct FinishLoginRequest {
     pub issuer: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FinishLoginResponse {
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
@@ -2502,6 +2504,7 @@ pub struct FinishLoginResponse {
 }
 /// Ends one session. The token is the permission.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EndLoginRequest {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
