@@ -364,6 +364,7 @@ fn take_over(mut image: Image, from: Position, index: u64) -> Result<Image, Reje
     image.next_producer_id = image.next_producer_id.saturating_add(PRODUCER_ID_GAP);
     machine::fence_all_producers(&mut image)?;
     machine::pause_all_links(&mut image);
+    machine::end_all_sessions(&mut image);
     Ok(image)
 }
 

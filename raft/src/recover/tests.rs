@@ -196,6 +196,17 @@ fn a_recovered_cluster_gives_transactional_ids_producer_ids_that_no_lost_copy_ha
 }
 
 #[test]
+fn a_recovered_cluster_has_no_session_because_it_may_lack_a_logout() {
+    use strandline_metadata::sessions::{Session, SessionId};
+    let mut image = Image::default();
+    let session =
+        Session { user: "u".into(), email: None, groups: Vec::new(), groups_problem: None, expires_at_ms: 9 };
+    image.sessions.insert(SessionId([1; 32]), Arc::new(session));
+    let recovered = take_over(image, Position::default(), GAP).unwrap();
+    assert_eq!((recovered.sessions.count(), recovered.session_ends.latest()), (0, GAP));
+}
+
+#[test]
 fn a_candidate_that_left_a_sufficient_isr_does_not_lead_the_recovered_cluster() {
     let metadata_version = MetadataVersion::V14;
     let mut commands =
