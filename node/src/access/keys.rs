@@ -39,7 +39,7 @@ struct KeyCache {
 }
 
 /// Reads the keys of a set. Symmetric keys and keys of unknown types are skipped.
-fn parse(text: &[u8]) -> Result<Vec<Jwk>, String> {
+pub(super) fn parse(text: &[u8]) -> Result<Vec<Jwk>, String> {
     let set: serde_json::Value =
         serde_json::from_slice(text).map_err(|error| format!("it is not JSON: {error}"))?;
     let keys = set.get("keys").and_then(|keys| keys.as_array()).ok_or("it has no list `keys`")?;
@@ -53,12 +53,20 @@ fn parse(text: &[u8]) -> Result<Vec<Jwk>, String> {
 }
 
 /// Finds the key of a token. A token without a key id matches a set with a single key.
-fn choose(keys: &[Jwk], id: Option<&str>) -> Option<Jwk> {
+pub(super) fn choose(keys: &[Jwk], id: Option<&str>) -> Option<Jwk> {
     match (id, keys) {
         (Some(id), _) => keys.iter().find(|key| key.common.key_id.as_deref() == Some(id)).cloned(),
         (None, [only]) => Some(only.clone()),
         (None, _) => None,
     }
+}
+
+/// Prepares a key for a token that names this algorithm.
+pub(super) fn decoding_key(key: &Jwk, algorithm: Algorithm) -> Result<DecodingKey, String> {
+    if key.common.key_algorithm.is_some_and(|named| named != KeyAlgorithm::from(algorithm)) {
+        return Err("the token's algorithm is not that of its key".to_owned());
+    }
+    DecodingKey::from_jwk(key).map_err(|_| "the token's key cannot be used".to_owned())
 }
 
 impl Keys {
@@ -85,11 +93,7 @@ impl Keys {
                 None => "the token does not name the key that it is signed with".to_owned(),
             }));
         };
-        if found.common.key_algorithm.is_some_and(|named| named != KeyAlgorithm::from(algorithm)) {
-            return Err(LoginError::Token("the token's algorithm is not that of its key".to_owned()));
-        }
-        DecodingKey::from_jwk(&found)
-            .map_err(|_| LoginError::Token("the token's key cannot be used".to_owned()))
+        decoding_key(&found, algorithm).map_err(LoginError::Token)
     }
 
     /// Reads the keys again if they are old.

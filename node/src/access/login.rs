@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::access::scram;
 use strandline_limits::{
@@ -73,6 +73,7 @@ pub struct Logins {
     bottlenecks: Bottlenecks,
     /// Start of the last successful read of the newest metadata.
     looked_at: tokio::sync::Mutex<Option<Instant>>,
+    has_read_newest: AtomicBool,
     failures: Mutex<BTreeMap<Arc<str>, Failures>>,
     /// For super users without credentials in the metadata.
     first_password: Mutex<Option<FirstPassword>>,
@@ -116,7 +117,7 @@ pub struct ScramLogin {
 }
 
 /// A node that is cut off cannot tell whether a password is wrong or new.
-fn not_newest() -> LoginError {
+pub(super) fn not_newest() -> LoginError {
     LoginError::Unavailable("it does not reach a majority of the cluster".to_owned())
 }
 
@@ -132,11 +133,17 @@ impl Logins {
             turns: FairSemaphore::new(VERIFIERS),
             bottlenecks,
             looked_at: tokio::sync::Mutex::default(),
+            has_read_newest: AtomicBool::new(false),
             failures: Mutex::default(),
             first_password: Mutex::default(),
             first_password_changes: AtomicU64::new(0),
             own_secret,
         }
+    }
+
+    /// Whether this process has had the newest metadata at least once.
+    pub(super) fn has_read_newest(&self) -> bool {
+        self.has_read_newest.load(Ordering::Acquire)
     }
 
     fn digest(&self, user: &str, password: &str) -> Digest {
@@ -246,8 +253,8 @@ impl Access {
         match credentials {
             Credentials::Password { user, password } => {
                 let claimed = Identity::user(&user, host).with_protocol(protocol);
-                match self.verify_password(&claimed.host, &user, password).await {
-                    Ok(matched) => Ok((claimed, Some(matched))),
+                match self.verify_password_or_session(&claimed, password).await {
+                    Ok(verified) => Ok(verified),
                     Err(error) => Err(self.refuse(&claimed, error).await),
                 }
             }
@@ -304,6 +311,33 @@ impl Access {
         image.users.get(user).cloned().or_else(first)
     }
 
+    /// Verifies the password of the user whom a client claims to be. It may be the token of the user's session.
+    async fn verify_password_or_session(
+        &self,
+        claimed: &Identity,
+        password: Secret,
+    ) -> Result<(Identity, Option<MatchedCredential>), LoginError> {
+        let user = claimed.user_name();
+        let Some(id) = super::session_id(password.expose()).filter(|_| self.has_sign_on()) else {
+            let matched = self.verify_password(&claimed.host, user, password).await?;
+            return Ok((claimed.clone(), Some(matched)));
+        };
+        // Boxed, so that other logins do not carry this future.
+        let refusal = match Box::pin(self.verify_session(id, &claimed.host)).await {
+            Ok(who) if who.principal == claimed.principal => {
+                return Ok((who.with_protocol(claimed.protocol), None));
+            }
+            Ok(_) => LoginError::Token("the session belongs to another user".to_owned()),
+            Err(error) => error,
+        };
+        // A real password may have the form of a token.
+        match self.verify_password(&claimed.host, user, password).await {
+            Ok(matched) => Ok((claimed.clone(), Some(matched))),
+            Err(LoginError::Failed) => Err(refusal),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the credential that the password belongs to.
     async fn verify_password(
         &self,
@@ -336,7 +370,7 @@ impl Access {
 
     /// Waits until this node has the newest metadata, at most for twice [`NEWEST_METADATA`]. Logins share that read,
     /// which involves a majority of nodes: after a restart all clients log in at once.
-    async fn read_newest(&self) -> bool {
+    pub(super) async fn read_newest(&self) -> bool {
         let arrived = Instant::now();
         // The read has its own time limit. Otherwise logins that have waited long would all give up theirs.
         let waiting = tokio::time::timeout(NEWEST_METADATA, self.logins.looked_at.lock());
@@ -349,6 +383,7 @@ impl Access {
         let is_newest = read.is_ok_and(|read| read.is_ok());
         if is_newest {
             *looked_at = Some(began);
+            self.logins.has_read_newest.store(true, Ordering::Release);
         }
         is_newest
     }

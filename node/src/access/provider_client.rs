@@ -1,4 +1,4 @@
-//! Single requests by https to identity providers: for their keys, and for the tokens of links.
+//! Single requests by https to identity providers: for their keys, for single sign-on, and for the tokens of links.
 
 use super::Access;
 use crate::env::Env;
@@ -65,6 +65,22 @@ impl ProviderClient {
         let url = parse(url)?;
         let response = self.send(&url, request.map_err(|error| error.to_string())?).await?;
         document(&url, response, max_bytes).await
+    }
+
+    /// Sends a request for `url`, and returns the status and a body of at most `max_bytes`. Follows no redirect, and
+    /// quotes no body in an error.
+    pub async fn exchange(
+        &self,
+        url: &Url,
+        request: Request<Bytes>,
+        max_bytes: usize,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let response = self.send(url, request).await?;
+        let status = response.status();
+        let body = read_body(response, max_bytes).await;
+        let body =
+            body.map_err(|error| format!("the response of {} is not usable: {error}", address(url)))?;
+        Ok((status, body))
     }
 
     async fn send(&self, url: &Url, request: Request<Bytes>) -> Result<Response, String> {

@@ -29,6 +29,7 @@ mod listeners;
 mod remote;
 mod row;
 mod security;
+mod sign_on;
 mod source;
 mod tls;
 mod topic_docs;
@@ -48,6 +49,7 @@ pub use listeners::{
 };
 pub use row::Key;
 pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
+pub use sign_on::{SignOnSettings, provider_url};
 pub use source::{
     ConfigError, ConfigFile, LoadedConfig, Origin, Problem, Sources, import_advice, load, suggest, unquoted,
 };

@@ -62,6 +62,7 @@ impl NodeConfig {
         self.check_tls(&mut refuse);
 
         super::security::check(self, &mut refuse);
+        super::sign_on::check(self, &mut refuse);
         super::remote::check(self, &mut refuse);
 
         let mut at_least = |key, value: u128, low: u128, why: &str| {

@@ -44,6 +44,7 @@ pub fn check<'a>(
             warnings.extend(access::read_password_file(&*env.disk(), path).err());
         }
         warnings.extend(access::check_keys(config, &**env).await.err());
+        warnings.extend(access::check_provider(config, &**env).await);
         Ok(warnings)
     })
 }

@@ -156,6 +156,13 @@ async fn run_node(
     tasks.spawn("peer listener", serve_peers(&service, &gate, peer_listener, gateways));
     sockets.serve(&tasks, &service, gateway_connections);
     tasks.spawn("logins", access::keep_current(context.access.clone(), stopping.clone()));
+    if context.access.has_sign_on() {
+        let context = context.clone();
+        let watch = async move {
+            access::watch_provider(&context.access, &context.problems, &context.stopping).await
+        };
+        tasks.spawn("identity provider", watch);
+    }
     tasks.spawn("settings", settings::follow(context.clone()));
 
     let observed = context.clone();

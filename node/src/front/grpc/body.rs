@@ -4,6 +4,7 @@
 //! Here large messages share memory, a message must keep arriving, and its lists and texts are counted.
 //! The bytes themselves pass unchanged.
 
+use super::rules::{self, Requirement};
 use super::shape::{self, Shape, ShapeCheck};
 use crate::front::receiving::{self, Budget, BudgetPart};
 use crate::net;
@@ -26,6 +27,8 @@ const PREFIX: usize = 5;
 /// The services whose messages may exceed gRPC's default size.
 const LARGE_SERVICES: [&str; 2] = ["/strandline.v1.Strandline/", "/strandline.v1.Transactions/"];
 const SMALL_SERVICE_BYTES: usize = 4 << 20;
+/// Largest message of a method that needs no login.
+const OPEN_METHOD_BYTES: usize = 16 << 10;
 /// Longest time for which a request waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
@@ -53,7 +56,13 @@ impl Pause {
 pub fn limit(mut request: Request<Body>, budget: &Budget, client: ClientName) -> Request<Body> {
     let path = request.uri().path();
     let is_large = LARGE_SERVICES.iter().any(|service| path.starts_with(service));
-    let largest = if is_large { net::MAX_MESSAGE } else { SMALL_SERVICE_BYTES };
+    let largest = if is_large {
+        net::MAX_MESSAGE
+    } else if matches!(rules::find(path), Some((_, Requirement::Open))) {
+        OPEN_METHOD_BYTES
+    } else {
+        SMALL_SERVICE_BYTES
+    };
     let follows_writes = path == strandline_wire::produce::PATH;
     let mut message = Message { shape: shape::of_method(path), follows_writes, ..Message::default() };
     if follows_writes {

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task;
 use std::time::Duration;
-use strandline_wire::{CLUSTER_HEADER, NODE_HEADER};
+use strandline_wire::{CALLER_HEADER, CLUSTER_HEADER, NODE_HEADER};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
@@ -122,13 +122,16 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
     context.meters.grpc.called(method);
     check_cluster(context, &request.headers)?;
     let remote = request.extensions.get::<Remote>();
-    let proof = match request.headers.get(header::AUTHORIZATION) {
+    // A client that logs in or out may still send the token of an ended session. A gateway must prove that it may name
+    // a caller.
+    let is_open = needs == Requirement::Open && !request.headers.contains_key(CALLER_HEADER);
+    let proof = match request.headers.get(header::AUTHORIZATION).filter(|_| !is_open) {
         Some(header) => Some(header.to_str().ok().and_then(credentials).ok_or_else(|| {
             Status::unauthenticated("the authorization header is neither `Basic …` nor `Bearer …`")
         })?),
         None => None,
     };
-    let version = context.access.changes(&context.image());
+    let image = context.image();
     let identity = match &proof {
         Some(proof) => {
             let host = remote.map(host_of).unwrap_or_default();
@@ -136,7 +139,8 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
         }
         None => without_credentials(context, remote),
     };
-    if identity.is_anonymous() && service.listener.login_required {
+    let version = context.access.changes_for(&identity, &image);
+    if identity.is_anonymous() && service.listener.login_required && !is_open {
         let subject = remote.and_then(|remote| remote.certificate_subject.as_deref());
         return Err(Status::unauthenticated(match subject {
             Some(subject) => format!(
@@ -233,7 +237,7 @@ pub struct Login {
     pub is_checked: bool,
     /// Kept for streams, which outlive changes of the user.
     proof: Option<Credentials>,
-    /// [`crate::access::Access::changes`] when the client logged in.
+    /// [`crate::access::Access::changes_for`] when the client logged in.
     version: u64,
 }
 
@@ -252,10 +256,14 @@ impl Login {
         self.is_checked.then(|| self.caller.identity())
     }
 
-    /// Completes when the login has expired.
+    /// Completes when the login has expired, or its session has ended.
     pub fn expired(&self) -> impl Future<Output = ()> + use<> {
         let caller = self.caller.clone();
         async move {
+            if let Some(id) = caller.identity().sender().session {
+                // Boxed, so that other streams need no memory for this wait.
+                return Box::pin(caller.context().access.session_ended(id)).await;
+            }
             // The token of a node is short-lived, but the node itself stays a member.
             let Identity { expires_at_ms: Some(at), is_node: false, .. } = *caller.identity().sender() else {
                 return std::future::pending().await;
@@ -267,12 +275,12 @@ impl Login {
         }
     }
 
-    /// Logs in again if users, passwords or rules have changed, and returns whether they have. A stream calls this
+    /// Logs in again if users, passwords, sessions or rules have changed, and returns whether they have. A stream calls this
     /// before each request, so that it ends when its user is removed.
     pub async fn renew(&mut self) -> Result<bool, Status> {
         let Some(who) = self.identity() else { return Ok(false) };
         let context = self.caller.context();
-        let version = context.access.changes(&context.image());
+        let version = context.access.changes_for(who.sender(), &context.image());
         if version == self.version {
             return Ok(false);
         }

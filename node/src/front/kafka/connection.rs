@@ -123,7 +123,8 @@ pub async fn serve(
 ) {
     let remote = io.remote().clone();
     let subject = io.certificate_subject().cloned();
-    let login = Login::new(&front, host_of(&remote), subject.as_deref(), unauthenticated);
+    let mut login = Login::new(&front, host_of(&remote), subject.as_deref(), unauthenticated);
+    let session_ended = login.watch_session();
     let idle = front.context().config.connections_max_idle;
     io.expect_first_bytes(1, idle);
     let closed = io.closed();
@@ -141,6 +142,7 @@ pub async fn serve(
         ended = converse(&front, &remote, reading, &mut responses, connection, login) => ended,
         // A request that waits for the metadata would keep the client here.
         () = front.context().contacts.next_left_behind() => Err(End::CutOff),
+        refusal = session_ended => Err(End::Refused(refusal)),
     };
     front.share_sessions.disconnect(number, &front.service.shares);
     if !matches!(end, End::Write(_) | End::Late(CloseReason::Unread)) {
