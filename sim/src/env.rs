@@ -9,6 +9,7 @@ use crate::network::Interface;
 use crate::seeds::Seed;
 use crate::trace::Trace;
 use crate::workers::{DiskPace, SimWorkers};
+use crate::workload::access::provider;
 use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
@@ -105,7 +106,10 @@ impl Env for SimEnv {
 
     fn connect(&self) -> Connect {
         let net = self.net.clone();
-        Arc::new(move |address| {
+        Arc::new(move |address: String| {
+            if address == provider::ADDRESS {
+                return Box::pin(async { Ok(provider::connect()) });
+            }
             let net = net.clone();
             Box::pin(async move { Ok(Box::new(net.connect(address).await?) as BoxedIo) })
         })

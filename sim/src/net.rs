@@ -62,6 +62,11 @@ impl Net {
         Ok(SimIo::new(stream, Arc::from(address), self))
     }
 
+    /// Whether a name may lead this host to another one than it names.
+    pub fn has_stale_names(&self) -> bool {
+        self.interface.has_stale_names()
+    }
+
     pub async fn listen(self, address: &str) -> io::Result<SimListener> {
         Ok(SimListener { listener: self.interface.listen(address)?, net: self })
     }

@@ -350,8 +350,8 @@ impl RunPlan {
         if let Some(zone) = self.zones.get(id as usize - 1) {
             config.broker_rack = Some(kafka::rack_of(*zone));
         }
-        if self.access.is_some() {
-            AccessPlan::configure(&mut config);
+        if let Some(access) = self.access {
+            access.configure(&mut config);
         }
         if let Some(tiering) = self.tiering {
             tiering.configure(&mut config);

@@ -103,6 +103,8 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         | EventKind::AccessChanged { change: call, .. }
         | EventKind::AccessRequest { request: call, .. }
         | EventKind::AccessAnswer { request: call, .. }
+        | EventKind::LoggedOut { login: call, .. }
+        | EventKind::LoginUsed { login: call, .. }
         | EventKind::Command { call, .. }
         | EventKind::CommandEnded { call, .. }
         | EventKind::RegistryRequest { call, .. }
@@ -223,6 +225,10 @@ fn did(kind: &EventKind) -> String {
         }
         EventKind::AccessAnswer { request, answer: response, .. } => {
             format!("has request {request}: {response:?}")
+        }
+        EventKind::LoggedOut { login, .. } => format!("has ended session {login}"),
+        EventKind::LoginUsed { login, node, response, .. } => {
+            format!("has used session {login} at node {node}: {response:?}")
         }
         EventKind::RegistryRequest { call, request, .. } => format!("begins request {call}: {request:?}"),
         EventKind::RegistryAnswer { call, outcome, .. } => {

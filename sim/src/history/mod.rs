@@ -265,6 +265,19 @@ pub enum EventKind {
         request: u64,
         answer: AccessDecision,
     },
+    /// The end of the session of single sign-on with the number `login` was acknowledged.
+    LoggedOut {
+        session: Session,
+        login: u64,
+    },
+    /// A request with the token of that session has ended. `asked_us`: when it began.
+    LoginUsed {
+        session: Session,
+        login: u64,
+        node: u64,
+        asked_us: u64,
+        response: AccessDecision,
+    },
     /// A request to the schema registry starts, or a write to the topic that checks schema ids.
     RegistryRequest {
         session: Session,
@@ -342,6 +355,8 @@ impl EventKind {
             | EventKind::AccessListed { session, .. }
             | EventKind::AccessRequest { session, .. }
             | EventKind::AccessAnswer { session, .. }
+            | EventKind::LoggedOut { session, .. }
+            | EventKind::LoginUsed { session, .. }
             | EventKind::RegistryRequest { session, .. }
             | EventKind::RegistryAnswer { session, .. }
             | EventKind::Command { session, .. }

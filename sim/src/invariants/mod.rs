@@ -74,6 +74,7 @@ mod i63_open_records;
 pub(crate) mod i64_reported_losses;
 pub(crate) mod i65_independent_callers;
 pub(crate) mod i66_dropped_calls;
+mod i67_ended_sessions;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
@@ -211,6 +212,7 @@ fn all_on(ledger: &ledger::SharedLedger) -> Vec<Box<dyn Invariant>> {
         Box::new(i33_markers::Markers::new(shared())),
         Box::new(i35_copies::ExactlyOnceCopy::new(shared())),
         Box::new(i59_true_verdict::TrueVerdict::default()),
+        Box::new(i67_ended_sessions::EndedSessions::default()),
     ]
 }
 

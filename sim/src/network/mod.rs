@@ -247,6 +247,11 @@ impl Interface {
         }
     }
 
+    /// Whether [`Network::misdirect`] applies to this host.
+    pub fn has_stale_names(&self) -> bool {
+        self.network.0.lock().stale_names.keys().any(|(resolver, _)| *resolver == self.host)
+    }
+
     fn free_port(&self, port: Endpoint) {
         let links = &mut self.network.0.lock().links;
         links.flush();

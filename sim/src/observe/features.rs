@@ -14,6 +14,8 @@ pub(super) fn newest(image: &Image) -> Option<(u32, &'static str)> {
     };
     let mut settings = image.node_configs.values().flat_map(|values| values.keys());
     let features = [
+        (15, "roles", !image.roles.is_empty() || image.acls.iter().any(|acl| acl.role().is_some())),
+        (15, "sessions", image.sessions.count() > 0),
         (13, "slow nodes", !image.slow.is_empty()),
         (11, "tiered topics", !image.tiers.logs.is_empty()),
         (10, "share groups", !image.share_groups.is_empty()),

@@ -4,9 +4,10 @@ use super::Scenario;
 use super::common::{first_partition, nodes_except, not_provoked, seconds, small_cluster};
 use crate::harness::Harness;
 use crate::harness::controls::hosts;
+use crate::history::{AccessDecision, EventKind};
 use crate::run_plan::RunPlan;
 use crate::workload::Signal;
-use crate::workload::access::{Addresses, revoke};
+use crate::workload::access::{AccessPlan, Addresses, revoke};
 use crate::world::{Failure, software};
 
 pub const STALE_PERMISSIONS: Scenario = Scenario {
@@ -22,6 +23,15 @@ pub const STALE_PERMISSIONS: Scenario = Scenario {
 };
 
 fn stale_permissions(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    disturb_each_node(harness)?;
+    let work = &harness.work;
+    match work.access_changes >= 10 && work.access_served >= 10 && work.access_refused >= 10 {
+        true => Ok(()),
+        false => Err(not_provoked(&format!("too few changes or requests: {work:?}"))),
+    }
+}
+
+fn disturb_each_node(harness: &mut Harness<'_>) -> Result<(), Failure> {
     for id in harness.world.node_ids() {
         // Clients still reach the node, which learns of all changes at once afterwards.
         let cut = harness.cut(&hosts([id]), &hosts(nodes_except(harness, &[id])));
@@ -36,11 +46,37 @@ fn stale_permissions(harness: &mut Harness<'_>) -> Result<(), Failure> {
         harness.start_in(id, seconds(1));
         harness.run_for(seconds(4))?;
     }
-    let work = &harness.work;
-    match work.access_changes >= 10 && work.access_served >= 10 && work.access_refused >= 10 {
-        true => Ok(()),
-        false => Err(not_provoked(&format!("too few changes or requests: {work:?}"))),
+    Ok(())
+}
+
+pub const ENDED_SESSIONS: Scenario = Scenario {
+    name: "ended-sessions",
+    hazard: 49,
+    about: "a person logs in and out while one node after another is cut off or restarts: no node may serve a session \
+        whose end it has applied",
+    setup: |plan: &mut RunPlan| {
+        (STALE_PERMISSIONS.setup)(plan);
+        plan.access = plan.access.map(AccessPlan::with_sign_on);
+    },
+    script: ended_sessions,
+};
+
+fn ended_sessions(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    harness.run_for(seconds(8))?;
+    disturb_each_node(harness)?;
+    let count = |is_counted: fn(&EventKind) -> bool| {
+        harness.history.iter().filter(|event| is_counted(&event.kind)).count()
+    };
+    let logouts = count(|kind| matches!(kind, EventKind::LoggedOut { .. }));
+    let served = count(|kind| matches!(kind, EventKind::LoginUsed { response: AccessDecision::Served, .. }));
+    let refused =
+        count(|kind| matches!(kind, EventKind::LoginUsed { response: AccessDecision::LoginRefused(_), .. }));
+    if logouts < 2 || served < 4 || refused < 4 {
+        return Err(not_provoked(&format!(
+            "{logouts} logouts, {served} requests served and {refused} refused"
+        )));
     }
+    Ok(())
 }
 
 pub const REVOKED_PERMISSIONS: Scenario = Scenario {

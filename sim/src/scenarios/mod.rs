@@ -159,6 +159,7 @@ static SCENARIOS: &[Scenario] = &[
     operations::VERSION_SKEW,
     access::STALE_PERMISSIONS,
     access::REVOKED_PERMISSIONS,
+    access::ENDED_SESSIONS,
     registry::STALE_SCHEMAS,
     transactions::TORN_TRANSACTION,
     transactions::HANGING_TRANSACTION,

@@ -7,10 +7,13 @@
 //!
 //! In such a run every client logs in. The ordinary clients are one user with fixed permissions. The *guests* are
 //! users that an administrator creates, changes and removes during the run. Visitors act as guests, sometimes
-//! with an old password or as a removed user, and record which requests were served.
+//! with an old password or as a removed user, and record which requests were served. In some runs a *person* also
+//! logs in and out through single sign-on.
 
 mod administrator;
 mod directory;
+mod person;
+pub(crate) mod provider;
 mod revocation;
 mod visitor;
 
@@ -31,6 +34,8 @@ pub const NAME: &str = "access-";
 const GUEST: &str = "guest-";
 /// Share of the explorations in which clients log in.
 const SHARE: f64 = 0.2;
+/// Share of those explorations that have single sign-on.
+const SIGN_ON_SHARE: f64 = 0.3;
 /// File with the first password of the administrator, on every machine.
 pub const PASSWORD_FILE: &str = "/etc/strandline/admin.password";
 const VISITORS: usize = 2;
@@ -39,11 +44,13 @@ const VISITORS: usize = 2;
 #[derive(Clone, Copy, Debug)]
 pub struct AccessPlan {
     seed: Seed,
+    has_sign_on: bool,
 }
 
 /// `None` if clients of this seed need no login.
 pub fn draw(seed: Seed, clients: usize) -> Option<AccessPlan> {
-    (seed.rng().random_bool(SHARE) && clients > 0).then_some(AccessPlan { seed })
+    let has_sign_on = seed.fork("sign-on").rng().random_bool(SIGN_ON_SHARE);
+    (seed.rng().random_bool(SHARE) && clients > 0).then_some(AccessPlan { seed, has_sign_on })
 }
 
 /// The super user.
@@ -58,10 +65,19 @@ pub fn ordinary_client() -> Login {
 
 impl AccessPlan {
     pub fn new(seed: Seed) -> AccessPlan {
-        AccessPlan { seed }
+        AccessPlan { seed, has_sign_on: false }
     }
 
-    pub fn configure(config: &mut NodeConfig) {
+    /// Adds single sign-on, and a person who uses it.
+    #[must_use]
+    pub fn with_sign_on(self) -> AccessPlan {
+        AccessPlan { has_sign_on: true, ..self }
+    }
+
+    pub fn configure(self, config: &mut NodeConfig) {
+        if self.has_sign_on {
+            provider::configure(config);
+        }
         config.client_authentication = ClientAuthentication::Required;
         config.authorizer_enable = true;
         config.super_users = Principals(vec![format!("User:{}", administrator().user).into()]);
@@ -69,7 +85,7 @@ impl AccessPlan {
         config.listen_kafka = Some(HostPort::new("0.0.0.0", crate::world::KAFKA_PORT));
     }
 
-    /// All clients by host name: the administrator, then the visitors. Guests get permissions on `topic`.
+    /// All clients by host name: the administrator, the visitors and the person. Guests get permissions on `topic`.
     pub fn clients(&self, bootstrap: Addresses, topic: &str) -> Vec<(String, AccessClient)> {
         let mut rng = self.seed.fork("clients").rng();
         let mut pause = |range| Duration::from_millis(rng.random_range(range));
@@ -81,7 +97,13 @@ impl AccessPlan {
             let client_settings = ClientSettings { pause: pause(100..600), ..client_settings.clone() };
             (format!("{NAME}visitor-{number}"), AccessClient::Visitor(client_settings))
         });
-        std::iter::once((format!("{NAME}administrator"), administrator)).chain(visitors).collect()
+        let mut clients = vec![(format!("{NAME}administrator"), administrator)];
+        clients.extend(visitors);
+        if self.has_sign_on {
+            let client_settings = ClientSettings { pause: pause(50..300), ..client_settings };
+            clients.push((format!("{NAME}person"), AccessClient::Person(client_settings)));
+        }
+        clients
     }
 }
 
@@ -105,6 +127,7 @@ pub struct ClientSettings {
 pub enum AccessClient {
     Administrator(ClientSettings),
     Visitor(ClientSettings),
+    Person(ClientSettings),
 }
 
 impl AccessClient {
@@ -116,6 +139,9 @@ impl AccessClient {
             }
             AccessClient::Visitor(client_settings) => {
                 visitor::visit(world, client_settings, stop.clone()).await
+            }
+            AccessClient::Person(client_settings) => {
+                person::sign_on_and_off(world, client_settings, stop.clone()).await
             }
         })
     }
