@@ -65,7 +65,7 @@ pub enum Usage {
     Application,
     /// Requests of operators.
     Administration,
-    /// Users and ACLs.
+    /// Users, roles and ACLs.
     Access,
 }
 

@@ -453,8 +453,9 @@ pub(crate) async fn poll(
     let decoder = params.decode.then(|| Decoder::new(&app));
     let memory = app.admission.reservation(&permit);
     let most = (max, memory.room().clamp(1, POLL_BYTES));
-    let body = instance
-        .with(async |consumer| {
+    let body = app
+        .instances
+        .run((&group, &id), &instance, async |consumer| {
             let (records, decoded) = gather(&instance, consumer, most, wait, decoder).await?;
             decompression::offload_if_large(&records).await;
             let events = Records { records: &records, decoded: &decoded, place: true };
@@ -570,8 +571,9 @@ pub(crate) async fn commit(
         true => access::topics(instance.topics()).await?,
         false => access::topics(given.keys().map(|tp| &*tp.topic)).await?,
     }
-    let committed = instance
-        .with(async |consumer| {
+    let committed = app
+        .instances
+        .run((&group, &id), &instance, async |consumer| {
             if given.is_empty() {
                 consumer.commit().await?;
                 let assigned = consumer.assignment();

@@ -298,15 +298,19 @@ pub(crate) fn digest_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest
 }
 
 /// Carries out a request once per key. The work continues if the client disconnects, because a retry must get
-/// its response.
+/// its response. A retry must pass `may_repeat` first: it may come from another login of the user, with other groups.
 pub(crate) async fn once(
     cache: Arc<IdempotencyCache>,
     key: Key,
     digest: Digest,
+    may_repeat: impl Future<Output = Result<(), Problem>>,
     work: impl Future<Output = Outcome> + Send + 'static,
 ) -> Outcome {
     let ticket = match cache.begin(key, digest) {
-        Lookup::Again(outcome) => return first_outcome(outcome).await,
+        Lookup::Again(outcome) => {
+            may_repeat.await?;
+            return first_outcome(outcome).await;
+        }
         Lookup::Conflict => {
             let detail = "this Idempotency-Key was already used for a different request";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
@@ -326,7 +330,8 @@ pub(crate) async fn once(
 }
 
 /// Responds to a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys, and so
-/// has each `owner`, such as a tenant. A retry must have the same query, body and CloudEvent identity.
+/// has each `owner`, such as a tenant. A retry must have the same query, body and CloudEvent identity. `owner`
+/// must also name each permission on which the response depends, because a user's logins may differ in them.
 pub async fn once_per_key<T: Serialize, F>(
     app: &App,
     owner: &str,
@@ -351,7 +356,9 @@ where
     let handled = handle(uri, request);
     let work =
         async move { handled.await.map(|(status, Json(response))| CachedResponse::new(status, &response)) };
-    once(app.idempotency.clone(), key, digest, access::for_caller(work)).await.into_response()
+    once(app.idempotency.clone(), key, digest, std::future::ready(Ok(())), access::for_caller(work))
+        .await
+        .into_response()
 }
 
 /// Waits for the outcome of the first request.

@@ -44,6 +44,8 @@ pub(crate) struct Instance {
     consumer: tokio::sync::Mutex<Option<Consumer>>,
     /// Principal that created the consumer, the only one that may use it.
     owner: Arc<str>,
+    /// The owner's groups when it joined. The consumer's calls carry them, so each request checks the present ones.
+    provider_groups: Arc<[String]>,
     /// Topics that it reads.
     topics: Vec<String>,
     used: Mutex<Instant>,
@@ -101,7 +103,15 @@ impl Instances {
         let id = format!("{wall_ms:x}-{}", self.next.fetch_add(1, Ordering::Relaxed));
         let consumer = tokio::sync::Mutex::new(Some(consumer));
         let used = Mutex::new(Instant::now());
-        let instance = Arc::new(Instance { consumer, owner, topics, used, next_error: Mutex::default() });
+        let provider_groups = access::provider_groups();
+        let instance = Arc::new(Instance {
+            consumer,
+            owner,
+            provider_groups,
+            topics,
+            used,
+            next_error: Mutex::default(),
+        });
         kept.insert((group.to_owned(), id.clone()), instance);
         Ok(id)
     }
@@ -129,6 +139,26 @@ impl Instances {
         self.kept.lock().remove(&(group.to_owned(), id.to_owned()));
         instance.leave().await;
         Ok(())
+    }
+
+    /// Runs `act` with a consumer, after the caller's present permissions were checked. If the nodes refuse the groups
+    /// with which it joined, and the caller has others, the consumer could never continue, so it is removed.
+    pub(crate) async fn run<T>(
+        &self,
+        (group, id): (&str, &str),
+        instance: &Instance,
+        act: impl AsyncFnOnce(&mut Consumer) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        let outcome = instance.with(act).await;
+        let is_denied = outcome.as_ref().is_err_and(|problem| problem.status() == StatusCode::FORBIDDEN);
+        if !is_denied || instance.provider_groups == access::provider_groups() {
+            return outcome;
+        }
+        drop(outcome);
+        self.remove(group, id).await?;
+        let detail =
+            format!("consumer {id} has left group {group}: the roles with which it joined have changed");
+        Err(Problem::new(StatusCode::NOT_FOUND, "unknown-consumer", detail).hint("join the group again"))
     }
 
     /// Removes idle consumers. Never returns.
@@ -170,7 +200,7 @@ impl Instance {
     }
 
     /// Runs `act` with the consumer, unless another request is using it.
-    pub(crate) async fn with<T>(
+    async fn with<T>(
         &self,
         act: impl AsyncFnOnce(&mut Consumer) -> Result<T, Problem>,
     ) -> Result<T, Problem> {

@@ -108,6 +108,11 @@ impl Problem {
         StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
+    /// What went wrong, without the hint.
+    pub(crate) fn detail(&self) -> &str {
+        &self.0.detail
+    }
+
     /// Detail and hint as one text.
     pub(crate) fn message(&self) -> String {
         self.0.hint.iter().fold(self.0.detail.clone(), |detail, hint| format!("{detail}; {hint}"))
@@ -160,6 +165,9 @@ impl From<Error> for Problem {
         let mut problem = Problem::new(status, kind, error.message());
         if let Some(hint) = hint {
             problem = problem.hint(hint);
+        }
+        if error.reason() == Some(Reason::CallerDenied) {
+            problem = super::access::explained(problem);
         }
         if let ErrorKind::OffsetOutOfRange { log_start_offset, high_watermark, .. } = error.kind() {
             problem =
@@ -215,9 +223,7 @@ fn meaning(error: &Error) -> (StatusCode, &'static str, Option<&'static str>) {
     use StatusCode as S;
     let is = |reason| error.reason() == Some(reason);
     match error.kind() {
-        _ if is(Reason::CallerDenied) => {
-            (S::FORBIDDEN, "access-denied", Some("an administrator can allow it with `strandline acl add`"))
-        }
+        _ if is(Reason::CallerDenied) => (S::FORBIDDEN, "access-denied", None),
         _ if error.is_copied_topic() => (S::CONFLICT, "copied-topic", None),
         _ if is(Reason::StaleReceipt) => (S::CONFLICT, "stale-receipt", None),
         _ if is(Reason::InvalidReceipt) => (S::BAD_REQUEST, "invalid-receipt", None),
@@ -328,6 +334,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("unknown-partition", "404: the topic has no such partition; GET /v1/topics/{topic} lists them"),
     ("unknown-group", "404: the group does not exist"),
     ("no-dead-letter-topic", "404: the group has no dead-letter topic, so it has nothing to redrive"),
+    ("unknown-role", "404: the role does not exist"),
     ("unknown-node", "404: the cluster has no node with this id"),
     ("unknown-quota", "404: this user or client id has no quota of its own"),
     ("unknown-schema", "404: the schema of an event does not exist, or the user may not read it"),

@@ -276,15 +276,28 @@ async fn respond(app: AppState, target: Target, request: WriteRequest) -> Respon
             let kind = [u8::from(target.is_fixed), target.content as u8, u8::from(target.is_atomic)];
             let digest = digest_of(named.into_iter().chain([&kind[..], &request.body]));
             let key = Key { caller: access::principal(), scope: target.topic.clone(), key };
+            let may_repeat = may_write_all(target.clone(), request.headers.clone(), request.body.clone());
             let own = app.clone();
             let work = async move { carry_out(&own, &target, request).await };
-            once(app.idempotency.clone(), key, digest, access::for_caller(work)).await
+            once(app.idempotency.clone(), key, digest, may_repeat, access::for_caller(work)).await
         }
     };
     if outcome.is_ok() {
         meters.meters.produce.record(arrived.elapsed());
     }
     outcome.into_response()
+}
+
+/// Checks that the caller may write to the topics that the events name.
+async fn may_write_all(target: Target, headers: HeaderMap, body: Bytes) -> Result<(), Problem> {
+    // The rule of the route has checked a fixed topic.
+    if target.is_fixed || !access::requirements().acls {
+        return Ok(());
+    }
+    let parsed = offload::run(async { parse(&target, &headers, &body) }).await?;
+    let topics = topics_of(&parsed.records);
+    let names: Vec<&str> = topics.iter().map(|topic| &**topic).collect();
+    access::topics(names).await
 }
 
 async fn carry_out(app: &AppState, target: &Target, mut request: WriteRequest) -> Outcome {

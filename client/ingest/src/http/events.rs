@@ -263,8 +263,8 @@ pub(super) async fn post(
         // Its key stays free for the real request.
         return ingest_and_wait(app.clone(), mounted, submission, request).await.into_response();
     }
-    let tenant = submission.scope.tenant.clone();
-    once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
+    let owner = submission.scope.owner_of_keys();
+    once_per_key(&app, &owner, uri, request, |_, request| {
         ingest_and_wait(app.clone(), mounted, submission, request)
     })
     .await
@@ -526,8 +526,8 @@ pub(super) async fn register(
         Ok(submission) => submission,
         Err(problem) => return problem.into_response(),
     };
-    let tenant = submission.scope.tenant.clone();
-    once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
+    let owner = submission.scope.owner_of_keys();
+    once_per_key(&app, &owner, uri, request, |_, request| {
         offload::run_if(request.is_large(), Box::pin(register_one(mounted, submission, request)))
     })
     .await

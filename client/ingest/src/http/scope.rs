@@ -25,6 +25,11 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
+    /// Separates idempotency keys. A user may be an operator in one login only, and that login's responses say more.
+    pub(super) fn owner_of_keys(&self) -> String {
+        format!("{} {}", self.tenant, self.is_operator)
+    }
+
     /// Whether the caller may also read these events.
     pub(super) async fn may_read(&self) -> Result<bool, Problem> {
         Requester::current()?.has(permission(AclOperation::Read, self.is_operator)).await

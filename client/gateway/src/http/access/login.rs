@@ -4,18 +4,20 @@
 //! the page the user's name. Browsers send cookies to every port of a host, so their names have the port:
 //! several gateways of one machine have a session each. Sessions are in memory: after a restart of the
 //! gateway, and after [`SESSION_LIFETIME`], people log in again.
+//!
+//! A browser has either such a session or one of [single sign-on](super::sign_on). Each login and each logout ends the
+//! other kind too.
 
-use super::{Caller, Fingerprint, fingerprint, origin, rules};
-use crate::app::AppState;
+use super::{Caller, Fingerprint, fingerprint, origin, pages, rules, sign_on};
+use crate::app::{App, AppState};
 use crate::http::admission::Peer;
 use crate::http::declaration::{Route, Rule, Usage};
 use crate::http::groups::encoded;
+use crate::http::problem::Problem;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::http;
-use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, HOST, LOCATION, REFERRER_POLICY, SET_COOKIE,
-};
+use axum::http::header::{AUTHORIZATION, COOKIE, HOST, LOCATION, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -23,9 +25,8 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use rand::TryRng;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -35,7 +36,7 @@ const USER: &str = "strandline_user";
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const MAX_SESSIONS: usize = 10_000;
 const MAX_FORM_BYTES: usize = 24 << 10;
-const NO_RESPONSE: &str = "The cluster does not respond. Try again.";
+pub(super) const NO_RESPONSE: &str = "The cluster does not respond. Try again.";
 const NOT_ALLOWED: &str = "This gateway is not allowed to check credentials, whatever you enter. Its \
                            log tells an administrator why.";
 
@@ -53,7 +54,7 @@ impl Sessions {
     /// The credentials of the session that a request belongs to.
     pub fn find(&self, headers: &HeaderMap) -> Option<Arc<str>> {
         let sessions = self.0.lock();
-        let (end, authorization) = sessions.get(&fingerprint([&cookie(headers)?]))?;
+        let (end, authorization) = sessions.get(&fingerprint([cookie(headers)?]))?;
         (Instant::now() < *end).then(|| authorization.clone())
     }
 
@@ -77,7 +78,7 @@ impl Sessions {
 
     fn end(&self, headers: &HeaderMap) {
         if let Some(cookie) = cookie(headers) {
-            self.0.lock().remove(&fingerprint([&cookie]));
+            self.0.lock().remove(&fingerprint([cookie]));
         }
     }
 }
@@ -91,23 +92,59 @@ fn cookie_name(name: &str, headers: &HeaderMap) -> String {
     }
 }
 
-fn cookie(headers: &HeaderMap) -> Option<String> {
-    let session = cookie_name(SESSION, headers);
-    let lines = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == session).map(|(_, value)| value.to_owned())
+fn cookie(headers: &HeaderMap) -> Option<&str> {
+    cookie_value(headers, &cookie_name(SESSION, headers))
 }
 
-pub(crate) fn routes() -> [Route; 2] {
-    [
+pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    cookies(headers).find(|(name, _)| *name == wanted).map(|(_, value)| value)
+}
+
+/// Names and values of a request's cookies. Those of other programs at this host need not be ASCII.
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    let lines = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes);
+    let pairs = lines.flat_map(|line| line.split(|byte| *byte == b';'));
+    pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='))
+}
+
+/// The `Authorization` header for which a browser's cookie stands.
+pub(super) fn credentials(app: &App, headers: &HeaderMap) -> Option<Arc<str>> {
+    if !headers.contains_key(COOKIE) {
+        return None;
+    }
+    match sign_on_token(app, headers) {
+        Some(token) => Some(format!("Bearer {token}").into()),
+        None => app.access.sessions.find(headers),
+    }
+}
+
+fn sign_on_token<'a>(app: &App, headers: &'a HeaderMap) -> Option<&'a str> {
+    app.access.requirements.sign_on_site()?.session(headers)
+}
+
+pub(crate) fn routes() -> impl Iterator<Item = Route> {
+    let forms = [
         Route::plain("/login", get(show).post(log_in), Rule::Open, Usage::Administration),
         Route::plain("/logout", post(log_out), Rule::Open, Usage::Administration),
-    ]
-    .map(|route| route.wrapped(|handler| handler.route_layer(DefaultBodyLimit::max(MAX_FORM_BYTES))))
+    ];
+    let limited =
+        |route: Route| route.wrapped(|handler| handler.route_layer(DefaultBodyLimit::max(MAX_FORM_BYTES)));
+    forms.into_iter().map(limited).chain(sign_on::routes())
 }
 
-async fn show() -> Response {
-    page(StatusCode::OK, None)
+async fn show(State(app): State<AppState>) -> Response {
+    // The first response of the cluster tells whether it has single sign-on.
+    app.access.requirements.get().await;
+    page(&app, StatusCode::OK, None)
+}
+
+/// The form in place of the dashboard, for a browser that has no valid session.
+pub(super) fn ask_to_log_in(app: &App, headers: &HeaderMap, refusal: &Problem) -> Response {
+    // A person who has lost the last role learns that here.
+    let why = sign_on_token(app, headers).map(|_| format!("You were logged out: {}", refusal.detail()));
+    let mut response = page(app, StatusCode::UNAUTHORIZED, why.as_deref());
+    remove_sign_on_cookie(app, headers, &mut response);
+    response
 }
 
 async fn log_in(
@@ -125,13 +162,13 @@ async fn log_in(
         rules::in_query(&uri, name)
     };
     let (Some(user), Some(password)) = (given("user"), given("password")) else {
-        return page(StatusCode::BAD_REQUEST, Some("Enter a user and a password, or a token."));
+        return page(&app, StatusCode::BAD_REQUEST, Some("Enter a user and a password, or a token."));
     };
     if user.contains(':') {
-        return page(StatusCode::BAD_REQUEST, Some("A user name has no colon."));
+        return page(&app, StatusCode::BAD_REQUEST, Some("A user name has no colon."));
     }
     let Some(requirements) = app.access.requirements.get().await else {
-        return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE));
+        return page(&app, StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE));
     };
     let authorization: Arc<str> = match &*user {
         "" => format!("Bearer {}", password.trim()).into(),
@@ -140,7 +177,7 @@ async fn log_in(
     let caller = Caller {
         authorization: authorization.clone(),
         host: peer.map(|peer| peer.0.0.ip().to_string()).unwrap_or_default().into(),
-        principal: "".into(),
+        member: Arc::default(),
         request: "POST /login".into(),
         on_topics: None,
         nodes_decide: false,
@@ -148,41 +185,97 @@ async fn log_in(
         app: app.clone(),
     };
     let principal = match caller.login().await {
-        Ok(principal) => principal,
+        Ok(member) => member.principal.clone(),
         Err(problem) if problem.status() == StatusCode::UNAUTHORIZED => {
             let wrong =
                 if user.is_empty() { "The token is not accepted." } else { "User or password is wrong." };
-            return page(StatusCode::UNAUTHORIZED, Some(wrong));
+            return page(&app, StatusCode::UNAUTHORIZED, Some(wrong));
         }
         Err(problem) if problem.is_of_gateway() => {
-            return page(StatusCode::SERVICE_UNAVAILABLE, Some(NOT_ALLOWED));
+            return page(&app, StatusCode::SERVICE_UNAVAILABLE, Some(NOT_ALLOWED));
         }
-        Err(_) => return page(StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE)),
+        Err(_) => return page(&app, StatusCode::SERVICE_UNAVAILABLE, Some(NO_RESPONSE)),
     };
     let user = principal.strip_prefix("User:").unwrap_or(&principal);
     app.access.sessions.end(&headers);
-    match app.access.sessions.begin(authorization) {
-        Some(cookie) => to("./", &headers, Some((&cookie, user)), is_https(&app)),
-        None => {
-            page(StatusCode::SERVICE_UNAVAILABLE, Some("This machine has no random numbers yet. Try again."))
-        }
+    let Some(cookie) = app.access.sessions.begin(authorization) else {
+        let why = "This machine has no random numbers yet. Try again.";
+        return page(&app, StatusCode::SERVICE_UNAVAILABLE, Some(why));
+    };
+    let mut response = redirect("./");
+    set_cookies(&mut response, &headers, Some((&cookie, user)), is_https(&app));
+    if let Some(token) = sign_on_token(&app, &headers)
+        && let Err(error) = sign_on::admin_for(&app, peer, "POST /login").end_login(token).await
+    {
+        tracing::debug!(%error, "a session that a password has replaced lasts until it expires");
     }
+    remove_sign_on_cookie(&app, &headers, &mut response);
+    response
 }
 
-fn is_https(app: &AppState) -> bool {
+fn is_https(app: &App) -> bool {
     super::RequestListener::current().is_https().unwrap_or(app.access.config.https)
 }
 
-async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
+/// Ends the browser's session, or the one whose token is in the header `Authorization`.
+async fn log_out(State(app): State<AppState>, peer: Option<Extension<Peer>>, headers: HeaderMap) -> Response {
     if let Err(problem) = origin::check(&Method::POST, &headers) {
         return problem.into_response();
     }
-    app.access.sessions.end(&headers);
-    to("./login", &headers, None, is_https(&app))
+    let mut response = match end_sign_on_session(&app, peer, &headers).await {
+        Ok(()) => redirect("./login"),
+        Err(problem) => problem
+            .hint("the session may be valid until it expires; `strandline user logout NAME` ends it")
+            .into_response(),
+    };
+    // Also after a failure: the next person at this browser must not get the session.
+    remove_sign_on_cookie(&app, &headers, &mut response);
+    end_password_session(&app, &headers, &mut response);
+    response
 }
 
-/// Redirects the browser, and sets the cookies of a session and its user, or removes them.
-fn to(path: &'static str, asked: &HeaderMap, session: Option<(&str, &str)>, https: bool) -> Response {
+/// Ends the request's session of single sign-on on every node, if it has one.
+async fn end_sign_on_session(
+    app: &App,
+    peer: Option<Extension<Peer>>,
+    headers: &HeaderMap,
+) -> Result<(), Problem> {
+    // The whole name of the cookie depends on the cluster's settings.
+    let may_have_cookie = cookies(headers).any(|(name, _)| name.starts_with(sign_on::SESSION_COOKIE));
+    if may_have_cookie && app.access.requirements.get().await.is_none() {
+        return Err(super::unknown_requirements());
+    }
+    let in_header = headers.get(AUTHORIZATION).and_then(|header| sign_on::token_in(header.to_str().ok()?));
+    let in_cookie = credentials(app, headers).and_then(|credentials| sign_on::token_in(&credentials));
+    for token in in_header.into_iter().chain(in_cookie) {
+        sign_on::admin_for(app, peer, "POST /logout").end_login(&token).await?;
+    }
+    Ok(())
+}
+
+fn remove_sign_on_cookie(app: &App, headers: &HeaderMap, response: &mut Response) {
+    if let Some(site) = app.access.requirements.sign_on_site()
+        && site.session(headers).is_some()
+    {
+        site.remove_session(response);
+    }
+}
+
+/// Ends the session that the form has begun, and removes its cookies.
+pub(super) fn end_password_session(app: &App, headers: &HeaderMap, response: &mut Response) {
+    app.access.sessions.end(headers);
+    set_cookies(response, headers, None, is_https(app));
+}
+
+fn redirect(path: &'static str) -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static(path));
+    response
+}
+
+/// Sets the cookies of a session and its user, or removes them.
+fn set_cookies(response: &mut Response, asked: &HeaderMap, session: Option<(&str, &str)>, https: bool) {
     let secure = if https { "; Secure" } else { "" };
     let (session, user) = session.unwrap_or_default();
     let seconds = if session.is_empty() { 0 } else { SESSION_LIFETIME.as_secs() };
@@ -191,57 +284,14 @@ fn to(path: &'static str, asked: &HeaderMap, session: Option<(&str, &str)>, http
         format!("{name}={value}; Max-Age={seconds}; Path=/; SameSite=Strict{hidden}{secure}")
     };
     let cookies = [cookie(SESSION, session, "; HttpOnly"), cookie(USER, &encoded(user), "")];
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SEE_OTHER;
-    response.headers_mut().insert(LOCATION, HeaderValue::from_static(path));
     for cookie in cookies.iter().filter_map(|cookie| cookie.parse().ok()) {
         response.headers_mut().append(SET_COOKIE, cookie);
     }
-    response
 }
 
-/// The colours are those of the dashboard.
-const STYLE: &str = "\
-:root{color-scheme:light dark;--bg:#f5f7f8;--panel:#fff;--line:#dfe5e9;--text:#14212b;--accent:#0b7285;--on:#fff;--bad:#a81e28}\
-@media(prefers-color-scheme:dark){:root{--bg:#0d1318;--panel:#141c23;--line:#26323c;--text:#e3eaef;--accent:#3bb7cc;--on:#06222a;--bad:#ff9aa0}}\
-body{font:15px/1.5 system-ui,sans-serif;display:grid;place-items:center;min-height:90vh;margin:0;background:var(--bg);color:var(--text)}\
-form{display:grid;gap:.9rem;width:min(19rem,80vw);padding:1.5rem;background:var(--panel);border:1px solid var(--line);border-radius:8px}\
-h1{display:flex;align-items:center;gap:.5rem;font-size:1.2rem;margin:0}svg{width:1.5rem;fill:none;stroke:var(--accent);stroke-width:3;stroke-linecap:round}\
-label{display:grid;gap:.2rem}input,button{font:inherit;color:inherit;padding:.45rem .6rem;border:1px solid var(--line);border-radius:6px;background:var(--bg)}\
-:focus-visible{outline:2px solid var(--accent);outline-offset:1px}\
-button{background:var(--accent);color:var(--on);border:0;font-weight:600;cursor:pointer}p{margin:0;color:var(--bad)}";
-
-/// Allows the style above and nothing else.
-static POLICY: LazyLock<String> = LazyLock::new(|| {
-    let style = STANDARD.encode(Sha256::digest(STYLE));
-    format!(
-        "default-src 'none'; style-src 'sha256-{style}'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-    )
-});
-
-/// The dashboard's logo.
-const WAVES: &str = "M3 10c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0M3 17c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0M3 24c4.3-4.5 8.7 4.5 13 0s8.7 4.5 13 0";
-
 /// The form, with the problem of the previous attempt.
-pub(super) fn page(status: StatusCode, problem: Option<&'static str>) -> Response {
-    let problem = problem.map(|text| format!("<p role=alert>{text}</p>")).unwrap_or_default();
-    let html = format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
-         <title>Log in to Strandline</title><style>{STYLE}</style><form method=post action=login>\
-         <h1><svg viewBox='0 0 32 32' aria-hidden=true><path d='{WAVES}'/></svg>Strandline</h1>{problem}<label>User (none for a token)<input name=user autocomplete=username autofocus></label>\
-         <label>Password or token<input name=password type=password autocomplete=current-password required></label>\
-         <button>Log in</button></form></html>"
-    );
-    let mut response = Response::new(Body::from(html));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
-    if let Ok(policy) = POLICY.parse() {
-        headers.insert(CONTENT_SECURITY_POLICY, policy);
-    }
-    response
+fn page(app: &App, status: StatusCode, problem: Option<&str>) -> Response {
+    pages::form(status, problem, app.access.requirements.sign_on_site().as_deref())
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@
 //! - A call of [`client`] may do only what both the caller and the gateway may do.
 //! - The producers and the cache of topics serve all callers, so [`topic`] asks about each topic that is looked up.
 //! - A task without a caller has no permissions.
+//! - Whatever depends on permissions is cached by credentials, not by principal: a user's logins may differ in their
+//!   groups.
 //!
 //! Verdicts are cached for [`VERDICT_TTL`]. In a cluster without logins and access rules (`requirements`) callers are
 //! not checked.
@@ -18,11 +20,14 @@
 mod codecs;
 mod listener;
 mod login;
+mod member;
 mod older_nodes;
 mod origin;
+mod pages;
 mod requester;
 mod requirements;
 mod rules;
+mod sign_on;
 
 pub(crate) use codecs::codec;
 pub(crate) use listener::RequestListener;
@@ -34,7 +39,7 @@ pub(crate) use requester::until_refused;
 pub(super) use rules::in_query;
 
 use super::admission::Peer;
-use super::declaration::Rule;
+use super::declaration::{Rule, Usage};
 use super::problem::{self, Problem};
 use super::registry;
 use crate::app::{App, AppState};
@@ -43,8 +48,9 @@ use axum::extract::{MatchedPath, RawPathParams, Request};
 use axum::http::header::{AUTHORIZATION, USER_AGENT, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
+use member::Member;
 use parking_lot::Mutex;
 use requirements::AuthRequirements;
 use sha2::{Digest, Sha256};
@@ -59,8 +65,8 @@ use tokio::time::Instant;
 
 /// Time for which a verdict is cached. A user that was removed is served that much longer.
 const VERDICT_TTL: Duration = Duration::from_secs(1);
-/// Interval between checks of a caller whose request does not end.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between checks of a caller whose request waits or does not end.
+const RECHECK_INTERVAL: Duration = VERDICT_TTL;
 /// The name in a question about at least one topic.
 const ANY_TOPIC: &str = "";
 /// Maximum number of cached verdicts.
@@ -86,7 +92,7 @@ pub(crate) type Fingerprint = [u8; 32];
 /// The cluster's decision about a caller's login or permission.
 #[derive(Clone, Debug)]
 struct Verdict {
-    principal: Arc<str>,
+    member: Arc<Member>,
     allowed: bool,
 }
 
@@ -109,7 +115,8 @@ struct Caller {
     request: Arc<str>,
     authorization: Arc<str>,
     host: Arc<str>,
-    principal: Arc<str>,
+    /// Empty until the credentials are checked.
+    member: Arc<Member>,
     /// Operation that the route carries out on each topic that it touches.
     on_topics: Option<AclOperation>,
     /// The cluster's requirements when the request began.
@@ -172,7 +179,8 @@ async fn check_request(
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     // Everybody may learn that there is no such path.
-    let rule = route.as_deref().map_or(Rule::Open, |route| app.policies().find(request.method(), route).rule);
+    let policy = route.as_deref().map(|route| app.policies().find(request.method(), route));
+    let rule = policy.map_or(Rule::Open, |policy| policy.rule);
     if rule == Rule::Open {
         return next.run(request).await;
     }
@@ -185,7 +193,7 @@ async fn check_request(
         None if rule == Rule::Page => return next.run(request).await,
         None => return refused(unknown_requirements(), request.uri().path(), request.headers()),
     };
-    if app.access.sessions.find(request.headers()).is_some()
+    if login::credentials(&app, request.headers()).is_some()
         && let Err(problem) = origin::check(request.method(), request.headers())
     {
         return refused(problem, request.uri().path(), request.headers());
@@ -201,7 +209,7 @@ async fn check_request(
         request: name.into(),
         authorization: authorization(&app, request.headers()),
         host: host.into(),
-        principal: "".into(),
+        member: Arc::default(),
         on_topics: rule.on_topics(),
         requirements,
         nodes_decide: app.access.requirements.nodes_decide(),
@@ -219,13 +227,37 @@ async fn check_request(
     let headers = request.headers();
     let wants_page = rule == Rule::Page && !registry::is_addressed(path, headers);
     match response {
-        Ok(principal) => caller.principal = principal,
+        Ok(member) => caller.member = member,
         Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && wants_page => {
-            return login::page(StatusCode::UNAUTHORIZED, None);
+            return login::ask_to_log_in(&app, headers, &problem);
         }
         Err(problem) => return refused(problem, path, headers),
     }
+    let may_wait = policy.is_some_and(|policy| matches!(policy.usage, Usage::Consume | Usage::Deliver));
+    if may_wait && sign_on::token_in(&caller.authorization).is_some() {
+        return Box::pin(within_session(caller, request, next)).await;
+    }
     CALLER.scope(caller, next.run(request)).await
+}
+
+/// Serves a request that may wait for records, unless the caller's session ends first.
+async fn within_session(caller: Caller, request: Request, next: Next) -> Response {
+    let ended = async {
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            // A cluster that does not respond refuses nobody.
+            if let Err(problem) = caller.login().await
+                && problem.status() == StatusCode::UNAUTHORIZED
+            {
+                return problem;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        response = CALLER.scope(caller.clone(), next.run(request)) => response,
+        problem = ended => problem.into_response(),
+    }
 }
 
 /// Serves a request in a cluster without logins and access rules.
@@ -254,12 +286,12 @@ fn unknown_requirements() -> Problem {
         .retry_after(Duration::from_secs(1))
 }
 
-/// The caller's credentials: its header, or those with which its session began.
+/// The caller's credentials: its header, or those for which its cookie stands.
 fn authorization(app: &App, headers: &HeaderMap) -> Arc<str> {
     match headers.get(AUTHORIZATION).map(HeaderValue::to_str) {
         Some(Ok(header)) => header.into(),
         Some(Err(_)) => "unreadable".into(),
-        None => app.access.sessions.find(headers).unwrap_or_default(),
+        None => login::credentials(app, headers).unwrap_or_default(),
     }
 }
 
@@ -281,13 +313,13 @@ fn refused(problem: Problem, path: &str, headers: &HeaderMap) -> Response {
 }
 
 impl Caller {
-    /// Verifies the login alone, and returns the principal.
-    async fn login(&self) -> Result<Arc<str>, Problem> {
+    /// Verifies the login alone.
+    async fn login(&self) -> Result<Arc<Member>, Problem> {
         self.check(Vec::new()).await
     }
 
-    /// Checks the rule of a route, and returns the principal.
-    async fn admit(&self, rule: Rule, mut questions: Vec<AccessQuestion>) -> Result<Arc<str>, Problem> {
+    /// Checks the rule of a route.
+    async fn admit(&self, rule: Rule, mut questions: Vec<AccessQuestion>) -> Result<Arc<Member>, Problem> {
         if self.nodes_decide && rule == Rule::Topics(AclOperation::Write) && questions.is_empty() {
             // The body names the topics. It is not worth reading if the caller may write to none.
             let operation = AclOperation::Write;
@@ -297,8 +329,8 @@ impl Caller {
         self.check(questions).await
     }
 
-    /// Verifies the login and every permission, and returns the principal.
-    async fn check(&self, questions: Vec<AccessQuestion>) -> Result<Arc<str>, Problem> {
+    /// Verifies the login and every permission.
+    async fn check(&self, questions: Vec<AccessQuestion>) -> Result<Arc<Member>, Problem> {
         // `None` asks about the login alone.
         let all = match questions.is_empty() {
             true => vec![None],
@@ -307,7 +339,7 @@ impl Caller {
         let now = Instant::now();
         // The cached verdicts about such a caller are from listeners that require no login.
         let lacks_login = self.requirements.login && self.authorization.is_empty();
-        let mut principal = None;
+        let mut member = None;
         let mut unknown = Vec::new();
         for question in all {
             let key = fingerprint([&*self.authorization, &self.host, &format!("{question:?}")]);
@@ -315,56 +347,54 @@ impl Caller {
             let must_ask = lacks_login || question.as_ref().is_some_and(is_change);
             let remembered = if must_ask { None } else { self.app.access.remembered(&key, now) };
             match remembered {
-                Some(verdict) => principal = Some(verdict.check(question.as_ref())?),
+                Some(verdict) => member = Some(verdict.check(question.as_ref())?),
                 None => unknown.push((key, question)),
             }
         }
-        if let (Some(principal), true) = (principal, unknown.is_empty()) {
-            return Ok(principal);
+        if let (Some(member), true) = (member, unknown.is_empty()) {
+            return Ok(member);
         }
         let asked: Vec<AccessQuestion> =
             unknown.iter().filter_map(|(_, question)| question.clone()).collect();
-        let (principal, allowed) = self.ask(&asked, false).await?;
-        let mut allowed = allowed.into_iter();
+        let answer = self.ask(&asked, false).await?;
+        let member = Member::of(&answer);
+        let mut allowed = answer.allowed.into_iter();
         let mut refused = None;
         for (key, question) in unknown {
             let allowed = question.is_none() || allowed.next().unwrap_or(false);
-            let verdict = Verdict { principal: principal.clone(), allowed };
+            let verdict = Verdict { member: member.clone(), allowed };
             if let Err(problem) = verdict.check(question.as_ref()) {
                 refused.get_or_insert(problem);
             }
             self.app.access.remember(key, now, verdict);
         }
-        refused.map_or(Ok(principal), Err)
+        refused.map_or(Ok(member), Err)
     }
 
     /// Whether the caller has this permission on the cluster. Nothing is audited.
     async fn sees_cluster(&self, operation: AclOperation) -> Result<bool, Problem> {
-        let (_, allowed) = self.ask(&[on_cluster(operation)], true).await?;
-        Ok(allowed == [true])
+        let answer = self.ask(&[on_cluster(operation)], true).await?;
+        Ok(answer.allowed == [true])
     }
 
-    /// Asks the cluster. Returns the principal, and for each question whether the caller has this permission. `is_list`
+    /// Asks the cluster. The answer says for each question whether the caller has this permission. `is_list`
     /// keeps the responses out of the audit log, because nothing is refused by leaving a name out of a list.
-    async fn ask(
-        &self,
-        questions: &[AccessQuestion],
-        is_list: bool,
-    ) -> Result<(Arc<str>, Vec<bool>), Problem> {
+    async fn ask(&self, questions: &[AccessQuestion], is_list: bool) -> Result<AccessAnswer, Problem> {
         let mut allowed = Vec::with_capacity(questions.len());
         loop {
             let some = &questions[allowed.len()..];
             let some = &some[..some.len().min(MAX_QUESTIONS)];
             let end = allowed.len() + some.len();
-            let response = self.ask_node(some, is_list).await?;
+            let mut response = self.ask_node(some, is_list).await?;
             if let Some(why) = response.refused {
                 return Err(not_logged_in(why));
             }
-            allowed.extend(response.allowed);
+            allowed.append(&mut response.allowed);
             // A question without a result is denied.
             allowed.resize(end, false);
             if end == questions.len() {
-                return Ok((response.principal.into(), allowed));
+                response.allowed = allowed;
+                return Ok(response);
             }
         }
     }
@@ -394,11 +424,11 @@ impl Caller {
 }
 
 impl Verdict {
-    /// Returns the principal if it has the permission.
-    fn check(&self, question: Option<&AccessQuestion>) -> Result<Arc<str>, Problem> {
+    /// Returns the caller if it has the permission.
+    fn check(&self, question: Option<&AccessQuestion>) -> Result<Arc<Member>, Problem> {
         match question {
-            Some(question) if !self.allowed => Err(denied(&self.principal, question)),
-            _ => Ok(self.principal.clone()),
+            Some(question) if !self.allowed => Err(denied(&self.member, question)),
+            _ => Ok(self.member.clone()),
         }
     }
 }
@@ -430,15 +460,20 @@ fn on_cluster(operation: AclOperation) -> AccessQuestion {
     AccessQuestion { operation, resource: AclResource::Cluster, name: String::new() }
 }
 
-fn denied(principal: &str, question: &AccessQuestion) -> Problem {
+fn denied(member: &Member, question: &AccessQuestion) -> Problem {
     let AccessQuestion { operation, resource, name } = question;
     let what = match resource {
         AclResource::Cluster => "the cluster".to_owned(),
         AclResource::Topic if name == ANY_TOPIC => "any topic".to_owned(),
         resource => format!("{resource} {name}"),
     };
-    Problem::new(StatusCode::FORBIDDEN, "access-denied", format!("{principal} may not {operation} {what}"))
-        .hint("an administrator can allow it with `strandline acl add`")
+    let detail = format!("{} may not {operation} {what}", member.principal);
+    member.explain(Problem::new(StatusCode::FORBIDDEN, "access-denied", detail))
+}
+
+/// Adds the caller's roles and unmatched groups to a node's refusal of a call for it.
+pub(super) fn explained(refusal: Problem) -> Problem {
+    CALLER.try_with(|caller| caller.member.clone()).unwrap_or_default().explain(refusal)
 }
 
 fn fingerprint<const N: usize>(parts: [&str; N]) -> Fingerprint {
@@ -484,16 +519,18 @@ pub(crate) fn client(app: &App) -> Client {
     client_of_caller(app, true)
 }
 
-/// A client of the caller that outlasts the request, and so perhaps the cluster's ACLs. Each request that uses it must
-/// check its [`topics`].
+/// A client of the caller that outlasts the request, and so perhaps the cluster's ACLs and the caller's
+/// [`provider_groups`]. Each request that uses it must check its [`topics`].
 pub(super) fn lasting_client(app: &App) -> Client {
     client_of_caller(app, false)
 }
 
 fn client_of_caller(app: &App, relies_on_nodes: bool) -> Client {
     match current() {
-        Ok(Some(Caller { principal, host, request, nodes_decide, .. })) => {
-            app.own_client.on_behalf_of(&principal, &host, &request, nodes_decide && relies_on_nodes)
+        Ok(Some(Caller { member, host, request, nodes_decide, .. })) => {
+            let Member { principal, provider_groups, .. } = &*member;
+            let must_decide = nodes_decide && relies_on_nodes;
+            app.own_client.on_behalf_of_member(principal, provider_groups, &host, &request, must_decide)
         }
         Ok(None) => app.own_client.clone(),
         Err(_) => app.own_client.on_behalf_of_nobody(),
@@ -502,7 +539,17 @@ fn client_of_caller(app: &App, relies_on_nodes: bool) -> Client {
 
 /// The caller's principal; empty where callers are not checked.
 pub(crate) fn principal() -> Arc<str> {
-    CALLER.try_with(|caller| caller.principal.clone()).unwrap_or_default()
+    CALLER.try_with(|caller| caller.member.principal.clone()).unwrap_or_default()
+}
+
+/// The caller's groups that a role names, as its calls carry them.
+pub(super) fn provider_groups() -> Arc<[String]> {
+    CALLER.try_with(|caller| caller.member.provider_groups.clone()).unwrap_or_default()
+}
+
+/// Whether the caller has a session of single sign-on.
+pub(super) fn is_signed_on() -> bool {
+    CALLER.try_with(|caller| sign_on::token_in(&caller.authorization).is_some()).unwrap_or_default()
 }
 
 /// Identifies a text together with the caller's credentials and address.
@@ -567,9 +614,19 @@ pub(super) async fn alter_cluster_configs(change: String) -> Result<(), Problem>
 
 /// Keeps the questions about permissions that the caller has. Nothing is audited.
 pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<AccessQuestion>, Problem> {
-    let Some(caller) = current()? else { return Ok(questions) };
-    let (_, allowed) = caller.ask(&questions, true).await?;
-    Ok(questions.into_iter().zip(allowed).filter_map(|(question, is)| is.then_some(question)).collect())
+    let (allowed, _) = allowed_with_answer(questions).await?;
+    Ok(allowed)
+}
+
+/// Like [`allowed`], with the cluster's answer, which describes the caller. There is none where callers are not checked.
+pub(super) async fn allowed_with_answer(
+    mut questions: Vec<AccessQuestion>,
+) -> Result<(Vec<AccessQuestion>, Option<AccessAnswer>), Problem> {
+    let Some(caller) = current()? else { return Ok((questions, None)) };
+    let answer = caller.ask(&questions, true).await?;
+    let mut allowed = answer.allowed.iter();
+    questions.retain(|_| allowed.next() == Some(&true));
+    Ok((questions, Some(answer)))
 }
 
 /// The checks that limit a preview to what the caller of the current request may see.

@@ -58,7 +58,7 @@ pub(crate) async fn visible<T>(
     if resource == AclResource::Group && caller.sees_cluster(AclOperation::Describe).await? {
         return Ok(things);
     }
-    let (_, allowed) = caller.ask(&distinct.iter().map(ask).collect::<Vec<_>>(), true).await?;
+    let allowed = caller.ask(&distinct.iter().map(ask).collect::<Vec<_>>(), true).await?.allowed;
     let seen: BTreeSet<&String> =
         distinct.into_iter().zip(allowed).filter_map(|(name, allowed)| allowed.then_some(name)).collect();
     Ok(things

@@ -1,6 +1,6 @@
 //! The caller of a request, for the handlers of extensions that decide about permissions themselves.
 
-use super::{Caller, RECHECK_INTERVAL, Verdict, authorization, fingerprint, on_cluster};
+use super::{Caller, Member, RECHECK_INTERVAL, Verdict, authorization, fingerprint, on_cluster};
 use crate::app::AppState;
 use crate::extension::Permission;
 use crate::http::problem::Problem;
@@ -32,7 +32,7 @@ impl Requester {
     /// The name of the user, without `User:`; `None` if the caller has not logged in. It is the name in access
     /// rules, whether a password or a token has proved it.
     pub fn user(&self) -> Option<&str> {
-        let user = self.0.as_ref()?.principal.strip_prefix("User:")?;
+        let user = self.0.as_ref()?.member.principal.strip_prefix("User:")?;
         (!user.is_empty() && user != "ANONYMOUS").then_some(user)
     }
 
@@ -48,9 +48,9 @@ impl Requester {
         if let Some(verdict) = caller.app.access.remembered(&key, now) {
             return Ok(verdict.allowed);
         }
-        let (principal, allowed) = caller.ask(&[question], true).await?;
-        let allowed = allowed == [true];
-        caller.app.access.remember(key, now, Verdict { principal, allowed });
+        let answer = caller.ask(&[question], true).await?;
+        let allowed = answer.allowed == [true];
+        caller.app.access.remember(key, now, Verdict { member: Member::of(&answer), allowed });
         Ok(allowed)
     }
 
@@ -85,10 +85,13 @@ impl Requester {
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
             caller.authorization = authorization(&caller.app, &headers);
-            let problem = caller.check(question(permission).into_iter().collect()).await.err();
-            // A cluster that does not respond refuses nobody.
-            let refusals = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
-            if problem.is_some_and(|problem| refusals.contains(&problem.status())) {
+            let is_refused = match caller.check(question(permission).into_iter().collect()).await {
+                // Without its session, the caller is anonymous.
+                Ok(member) => member.principal != caller.member.principal,
+                // A cluster that does not respond refuses nobody.
+                Err(problem) => matches!(problem.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN),
+            };
+            if is_refused {
                 return;
             }
         }

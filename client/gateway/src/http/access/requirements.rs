@@ -5,6 +5,9 @@
 //! node whose configuration lacks the keys must not open the others. It refuses its callers until the first response.
 //! While no node responds, the last requirements stay in force.
 
+use super::sign_on::Site;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_client::{Client, Error, ErrorCode, ErrorKind, WhoAmI};
@@ -44,11 +47,16 @@ impl AuthRequirements {
 pub(super) struct KnownRequirements {
     requirements: watch::Sender<Option<AuthRequirements>>,
     nodes_decide: AtomicBool,
+    sign_on_site: Mutex<Option<Arc<Site>>>,
 }
 
 impl Default for KnownRequirements {
     fn default() -> Self {
-        KnownRequirements { requirements: watch::Sender::new(None), nodes_decide: AtomicBool::new(false) }
+        KnownRequirements {
+            requirements: watch::Sender::new(None),
+            nodes_decide: AtomicBool::new(false),
+            sign_on_site: Mutex::default(),
+        }
     }
 }
 
@@ -62,6 +70,19 @@ impl KnownRequirements {
     /// of an older release, because of the metadata version; if it has no ACLs turned on, it refuses such calls.
     pub fn nodes_decide(&self) -> bool {
         self.nodes_decide.load(Ordering::Relaxed)
+    }
+
+    /// The dashboard's address for single sign-on, if the cluster has that. It is known as soon as the requirements are.
+    pub fn sign_on_site(&self) -> Option<Arc<Site>> {
+        self.sign_on_site.lock().clone()
+    }
+
+    /// Adopts the address of the first node that has one. A node that does not respond may still have it.
+    fn update_sign_on_site(&self, responses: &[Result<WhoAmI, Error>]) {
+        let site = responses.iter().flatten().find_map(|node| Site::of(node.sign_on_url.as_deref()?));
+        if site.is_some() || (!responses.is_empty() && responses.iter().all(Result::is_ok)) {
+            *self.sign_on_site.lock() = site.map(Arc::new);
+        }
     }
 
     /// Returns the requirements. Waits for the first response of the cluster; `None` if there is none in time.
@@ -98,6 +119,7 @@ impl KnownRequirements {
             let responses = client.admin().who_am_i_at_each_node().await;
             let all_decide = responses.iter().flatten().map(|node| node.decides_for_callers).min();
             self.nodes_decide.store(all_decide == Some(true), Ordering::Relaxed);
+            self.update_sign_on_site(&responses);
             let responses: Vec<NodeResponse> = responses.into_iter().map(NodeResponse::of).collect();
             if let Some(why) = refusal(&responses) {
                 report(why);

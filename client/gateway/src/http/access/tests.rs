@@ -15,7 +15,7 @@ async fn a_live_stream_ends_when_its_caller_loses_the_permission() {
     let app = app();
     let key = fingerprint(["Basic x", "", &format!("{:?}", Some(on_cluster(AclOperation::Describe)))]);
     let cache_verdict = |from, allowed| {
-        app.access.remember(key, from, Verdict { principal: "User:alice".into(), allowed });
+        app.access.remember(key, from, Verdict { member: Member::named("User:alice"), allowed });
     };
     let began = Instant::now();
     cache_verdict(began, true);

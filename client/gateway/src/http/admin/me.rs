@@ -41,6 +41,20 @@ struct Me {
     /// `User:NAME`; null in a cluster without logins and access rules.
     #[schema(required = true)]
     principal: Option<String>,
+    /// The caller's roles.
+    roles: Vec<String>,
+    /// The caller's groups at its identity provider that no role names. They grant nothing.
+    unmatched_groups: Vec<String>,
+    /// The e-mail address that the identity provider has given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    email: Option<String>,
+    /// Why some of the caller's groups may be missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    groups_problem: Option<String>,
+    /// Whether the caller has a session of single sign-on, which `POST /logout` ends.
+    signed_on: bool,
     /// The gateway's `cluster.name`, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -87,7 +101,8 @@ pub(super) async fn show(
         let ask = |&operation: &AclOperation| AccessQuestion { operation, resource, name: name.to_owned() };
         questions.extend(operations(resource).iter().map(ask));
     }
-    let allowed = access::allowed(questions).await?;
+    let (allowed, answer) = access::allowed_with_answer(questions).await?;
+    let answer = answer.as_ref();
     let on = |resource: AclResource| -> Vec<String> {
         let allowed = allowed.iter().filter(|question| question.resource == resource);
         allowed.map(|question| question.operation.to_string()).collect()
@@ -96,6 +111,11 @@ pub(super) async fn show(
     let requirements = access::requirements();
     let me = Me {
         principal: (!principal.is_empty()).then(|| principal.to_string()),
+        roles: answer.map(|answer| answer.roles.clone()).unwrap_or_default(),
+        unmatched_groups: answer.map(|answer| answer.unmatched_groups.clone()).unwrap_or_default(),
+        email: answer.and_then(|answer| answer.email.clone()),
+        groups_problem: answer.and_then(|answer| answer.groups_problem.clone()),
+        signed_on: access::is_signed_on(),
         cluster_name: app.config.cluster_name.clone(),
         login_required: requirements.login,
         rules_apply: requirements.acls,

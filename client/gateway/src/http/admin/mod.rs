@@ -1,5 +1,5 @@
 //! Administration over HTTP, for the dashboard and for scripts: settings, partitions and purges of topics, resets of
-//! groups, users, access rules and quotas, and the status of nodes, transactions and links.
+//! groups, users, roles, access rules and quotas, and the status of nodes, transactions and links.
 
 mod acls;
 mod links;
@@ -8,6 +8,7 @@ mod node_config;
 mod purge;
 mod quotas;
 mod reset;
+mod roles;
 mod topics;
 mod transactions;
 mod usage;
@@ -30,6 +31,10 @@ pub(super) fn routes() -> Vec<Route> {
         route!(users::add, Rule::Cluster(Alter), Usage::Access),
         route!(users::set_password, Rule::Cluster(Alter), Usage::Access),
         route!(users::remove, Rule::Cluster(Alter), Usage::Access),
+        route!(roles::list, Rule::Cluster(Describe), Usage::Access),
+        route!(roles::show, Rule::Cluster(Describe), Usage::Access),
+        route!(roles::put, Rule::Cluster(Alter), Usage::Access),
+        route!(roles::remove, Rule::Cluster(Alter), Usage::Access),
         route!(acls::list, Rule::Cluster(Describe), Usage::Access),
         route!(acls::add, Rule::Cluster(Alter), Usage::Access),
         route!(acls::remove, Rule::Cluster(Alter), Usage::Access),
