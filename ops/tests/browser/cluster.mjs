@@ -41,10 +41,13 @@ async function freePort() {
   throw new Error("all blocks of ports are claimed; run fewer tests at once");
 }
 
-export async function start(binary, flags = [], nodeFlags = []) {
+/// `flagsOfNodes` is a list, or a function that makes one from the address of the first dashboard.
+export async function start(binary, flags = [], flagsOfNodes = []) {
   const directory = mkdtempSync(join(tmpdir(), "strandline-browser-"));
   const port = await freePort();
   const ports = ["--grpc-port", port, "--peer-port", port + 3, "--kafka-port", port + 6, "--http-port", port + 9];
+  const http = (node) => `${flags.includes("--secure") ? "https" : "http"}://127.0.0.1:${port + 8 + node}`;
+  const nodeFlags = Array.isArray(flagsOfNodes) ? flagsOfNodes : flagsOfNodes(http(1));
   const child = spawn(binary, ["dev", "--data-dir", join(directory, "data"), ...flags, ...ports.map(String), ...(nodeFlags.length > 0 ? ["--", ...nodeFlags] : [])], { stdio: ["ignore", "pipe", "inherit"] });
   const ended = new Promise((done) => child.once("exit", done));
   let output = "";
@@ -56,7 +59,7 @@ export async function start(binary, flags = [], nodeFlags = []) {
     child.once("exit", (code) => failed(new Error(`dev ended with ${code}: ${output}`)));
   });
   return {
-    http: (node) => `${flags.includes("--secure") ? "https" : "http"}://127.0.0.1:${port + 8 + node}`,
+    http,
     kafka: `127.0.0.1:${port + 6}`,
     /// Runs a command of the program against this cluster, and fails if that does.
     run: (...words) => promisify(execFile)(binary, [...words, "--bootstrap", `127.0.0.1:${port}`], { timeout: 60_000 }),

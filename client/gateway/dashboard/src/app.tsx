@@ -3,6 +3,7 @@
 import { useEffect, useRef } from "react";
 import { Boundary } from "./boundary";
 import { AccessPage } from "./pages/access";
+import { Account, AccountPage, hasMembership, userOf } from "./pages/account";
 import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
@@ -14,7 +15,7 @@ import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
 import { TransactionsPage } from "./pages/transactions";
 import { startLive, useLive, type Live } from "./live";
-import { useRights } from "./rights";
+import { useRights, type Me } from "./rights";
 import { link, useRoute, type Route } from "./route";
 import { useTheme, type Choice } from "./theme";
 import { Empty, Panel } from "./ui";
@@ -31,6 +32,10 @@ const PAGES: [string, string][] = [
   ["links", "Links"],
   ["access", "Access"],
 ];
+
+/// The page about the user, which has its link beside the logout.
+const ACCOUNT = "account";
+const TITLES = new Map([...PAGES, [ACCOUNT, "Account"]]);
 
 /// Pages that need the right to describe the cluster.
 const OF_CLUSTER = ["", "cluster", "links", "access"];
@@ -50,9 +55,15 @@ function userName(): string | undefined {
   return name === undefined || name === "" ? undefined : decodeURIComponent(name);
 }
 
+async function logOut() {
+  const response = await fetch("logout", { method: "POST" }).catch(() => undefined);
+  if (response?.ok !== true) alert("The cluster has not confirmed the logout, so your session may still be valid.");
+  location.reload();
+}
+
 /// Without a login, some clusters serve the page and refuse its data or changes.
-function Session({ refused }: { refused: boolean }) {
-  const user = userName();
+function Session({ me, refused }: { me: Me | undefined; refused: boolean }) {
+  const user = me?.signedOn === true ? userOf(me) : userName();
   if (user === undefined) {
     return refused ? (
       <a className="quiet" href="login">
@@ -60,7 +71,6 @@ function Session({ refused }: { refused: boolean }) {
       </a>
     ) : null;
   }
-  const logOut = () => fetch("logout", { method: "POST" }).finally(() => location.reload());
   return (
     <button type="button" className="quiet" onClick={logOut} title={`Logged in as ${user}`}>
       Log out <span className="user">{user}</span>
@@ -68,13 +78,17 @@ function Session({ refused }: { refused: boolean }) {
   );
 }
 
-function NotAllowed() {
+function NotAllowed({ me }: { me: Me | undefined }) {
+  const holder = me !== undefined && me.roles.length > 0 ? "--role NAME" : "--user NAME";
   return (
-    <Panel>
-      <Empty title="You may not describe the cluster">
-        This page needs that permission. An administrator can allow it: <code>strandline acl add --user NAME --cluster --allow describe</code>
-      </Empty>
-    </Panel>
+    <>
+      <Panel>
+        <Empty title="You may not describe the cluster">
+          This page needs that permission. An administrator can allow it: <code>strandline acl add {holder} --cluster --allow describe</code>
+        </Empty>
+      </Panel>
+      {hasMembership(me) && <Account me={me} />}
+    </>
   );
 }
 
@@ -110,7 +124,7 @@ function titleOf(clusterName: string | undefined, page: string, { parts, paramet
   const tab = parameters.get("tab") ?? "";
   const view = tab === "failed" || tab === "dead" ? "Dead letters" : capital(tab) || parameters.get("filter");
   const thing = page !== "cluster" ? parts[1] : parts[1] === "nodes" ? `Node ${parts[2]}` : capital(parts[1] ?? "");
-  return [clusterName, view, page === "queues" && parts[2], thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
+  return [clusterName, view, page === "queues" && parts[2], thing, TITLES.get(page) ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
 }
 
 function ClusterView({ live, route: { parts } }: { live: Live; route: Route }) {
@@ -174,7 +188,12 @@ export function App() {
           <a className="quiet docs" href="docs">
             API
           </a>
-          <Session refused={isRefused || cluster.me?.rulesApply === true} />
+          {hasMembership(cluster.me) && (
+            <a className="quiet account-link" href={link(ACCOUNT)} title="Your name, roles and groups">
+              Account
+            </a>
+          )}
+          <Session me={cluster.me} refused={isRefused || cluster.me?.rulesApply === true} />
         </div>
       </header>
       {!isLimited && <Banner live={live} />}
@@ -184,14 +203,15 @@ export function App() {
           {page === "cluster" && showsCluster && <ClusterView live={live} route={route} />}
           {page === "links" && showsCluster && <LinksPage topic={route.parts[1]} />}
           {page === "access" && showsCluster && <AccessPage />}
-          {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
+          {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed me={cluster.me} />}
+          {page === ACCOUNT && <AccountPage />}
           {page === "topics" && <TopicsPage name={route.parts[1]} theme={theme} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} theme={theme} />}
           {page === "queues" && <QueuesPage topic={route.parts[1]} group={route.parts[2]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage theme={theme} />}
         </Boundary>
-        {!PAGES.some(([path]) => path === page) && <p className="muted">This page does not exist.</p>}
+        {!TITLES.has(page) && <p className="muted">This page does not exist.</p>}
       </main>
     </>
   );

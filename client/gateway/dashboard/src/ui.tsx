@@ -2,7 +2,7 @@
 
 import type { KeyboardEvent, ReactNode } from "react";
 import type { Problem } from "./api";
-import { unreordered } from "./format";
+import { count, unreordered } from "./format";
 import { setParameters, useParameters } from "./route";
 
 export function Panel(props: { title?: ReactNode; aside?: ReactNode; children: ReactNode; className?: string }) {
@@ -53,6 +53,17 @@ export function Excerpt({ text }: { text: string }) {
   if (text === "") return <i>empty</i>;
   const shown = unreordered(text);
   return /^[\s\p{Cc}\p{Default_Ignorable_Code_Point}]*$/u.test(shown) ? <i>blank characters</i> : <>{shown}</>;
+}
+
+/// Names that may contain commas and spaces, each in its own box. Those beyond `most` are only counted.
+export function Names({ names, most = names.length }: { names: string[]; most?: number }) {
+  if (names.length === 0) return <span className="muted">none</span>;
+  return (
+    <span className="names">
+      {names.slice(0, most).map((name, index) => <bdi key={index} className="chip"><Excerpt text={name} /></bdi>)}
+      {names.length > most && <span className="muted">and {count(names.length - most)} more</span>}
+    </span>
+  );
 }
 
 function sentence(text: string): string {

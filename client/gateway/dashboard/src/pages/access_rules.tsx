@@ -24,8 +24,11 @@ const OPERATIONS = {
 type Resource = keyof typeof OPERATIONS;
 
 const EVERYBODY = "User:*";
+const ROLE = "Role:";
 
+/// Such as "alice", "role payments" or "everybody".
 function userOf(principal: string): string {
+  if (principal.startsWith(ROLE)) return `role ${principal.slice(ROLE.length)}`;
   return principal === EVERYBODY ? "everybody" : principal.replace(/^User:/, "");
 }
 
@@ -44,10 +47,10 @@ function text(rule: Rule): string {
 }
 
 function isAbout(rule: Rule, me: Me | undefined): boolean {
-  return me?.rulesApply === true && (rule.principal === EVERYBODY || rule.principal === me.principal);
+  return me?.rulesApply === true && [EVERYBODY, me.principal, ...me.roles.map((role) => ROLE + role)].includes(rule.principal);
 }
 
-function administers(rule: Rule): boolean {
+export function administers(rule: Rule): boolean {
   return rule.resource === "cluster" && ["alter", "all"].includes(rule.operation);
 }
 
@@ -57,9 +60,10 @@ export function Truncated({ total, what }: { total: number; what: string }) {
   return total > SHOWN ? <p className="muted note">Showing the first {SHOWN} of {plural(total, what)}. Search for the others.</p> : null;
 }
 
-function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; close: () => void }) {
+function AddDialog({ users, roles, me, close }: { users: string[]; roles: string[]; me: Me | undefined; close: () => void }) {
   const list = useId();
   const [user, setUser] = useState("");
+  const [role, setRole] = useState("");
   const [permission, setPermission] = useState<Rule["permission"]>("allow");
   const [resource, setResource] = useState<Resource>("topic");
   const [pattern, setPattern] = useState("");
@@ -68,18 +72,20 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
   const isCluster = resource === "cluster";
   const prefixed = !isCluster && pattern.length > 1 && pattern.endsWith("*");
   const name = isCluster ? "kafka-cluster" : prefixed ? pattern.slice(0, -1) : pattern;
-  const principal = user.startsWith("User:") ? user : `User:${user}`;
+  const typedPrincipal = user.startsWith("User:") || user.startsWith(ROLE) ? user : `User:${user}`;
+  const principal = role === "" ? typedPrincipal : ROLE + role;
+  const isRole = principal.startsWith(ROLE);
   const operations = OPERATIONS[resource].filter((operation) => chosen.includes(operation));
   const rules = operations.map((operation): Rule => ({ principal, host: host.trim() || "*", permission, operation, resource, name, prefixed }));
-  const isComplete = user !== "" && name !== "" && rules.length > 0;
   const denies = permission === "deny";
+  const isComplete = (isRole ? !denies : user !== "") && name !== "" && rules.length > 0;
   const locksOut = denies && rules.some((rule) => isAbout(rule, me) && administers(rule));
   const covers = (topic: string) => resource === "topic" && (prefixed ? topic.startsWith(name) : name === "*" || name === topic);
   const who = <strong>{userOf(principal)}</strong>;
   const losses = [
     locksOut && LOCKED_OUT,
     denies && <>Takes this from {who} at once, whatever other ACLs allow.{rules.some((rule) => isAbout(rule, me)) && " That includes you, unless you are in super.users."}</>,
-    !denies && rules.some(administers) && <>Makes {who} an administrator, who can set every password and grant every permission.</>,
+    !denies && rules.some(administers) && <>Makes {isRole && "each member of "}{who} an administrator, who can set every password and grant every permission.</>,
     !denies && covers("ingest.events") && operations.some((operation) => ["read", "write", "all"].includes(operation)) && <>Includes <code>ingest.events</code>, and so the ingested events of all tenants.</>,
     !denies && covers("ingest.rules") && operations.some((operation) => ["write", "all"].includes(operation)) && <>Includes <code>ingest.rules</code>, which decide about the tenant of each user and the retention of events.</>,
   ];
@@ -88,12 +94,13 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
     await change("POST", "/v1/acls", { rules });
     return `Added ${plural(rules.length, "ACL")} for ${userOf(principal)}.`;
   };
-  const isUnknown = user !== "" && principal !== EVERYBODY && !users.includes(userOf(principal));
+  const isUnknown = user !== "" && !isRole && principal !== EVERYBODY && !users.includes(userOf(principal));
   return (
     <Dialog title="Add ACLs" action="Add ACLs" submit={submit} close={close} losses={isComplete ? losses : []} typed={isComplete ? typed : undefined} blocked={!isComplete}>
+      {roles.length > 0 && <SelectField label="Applies to" options={[["", "A user"], ...roles.map((one): [string, string] => [one, `Role ${one}`])]} value={role} set={setRole} />}
       <FieldRow>
-        <TextField label="User" list={list} value={user} set={setUser} hint={isUnknown ? "No user of this name has a password" : "* stands for everybody"} />
-        <SelectField label="Permission" options={[["allow", "Allow"], ["deny", "Deny"]]} value={permission} set={setPermission} />
+        {role === "" && <TextField label="User" list={list} value={user} set={setUser} hint={isUnknown ? "No user of this name has a password" : "* stands for everybody"} />}
+        <SelectField label="Permission" options={[["allow", "Allow"], ["deny", "Deny"]]} value={permission} set={setPermission} error={isRole && denies ? "A role can only be allowed something" : undefined} />
       </FieldRow>
       <datalist id={list}>{users.filter((one) => one.includes(user)).slice(0, SHOWN).map((one) => <option key={one} value={one} />)}</datalist>
       <FieldRow>
@@ -131,7 +138,12 @@ function RemoveDialog({ rule, rules, me, close }: { rule: Rule; rules: Rule[]; m
   return <Dialog title="Remove an ACL" action="Remove ACL" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;
 }
 
-export function AccessRules(props: { rules: Rule[] | undefined; users: string[]; rights: Rights; changed: () => void }) {
+function Principal({ principal }: { principal: string }) {
+  if (principal.startsWith(ROLE)) return <><Badge tone="plain">role</Badge> {principal.slice(ROLE.length)}</>;
+  return principal === EVERYBODY ? <i>everybody</i> : userOf(principal);
+}
+
+export function AccessRules(props: { rules: Rule[] | undefined; users: string[]; roles: string[]; rights: Rights; changed: () => void }) {
   const [search, setSearch] = useState("");
   const [open, setOpen] = useState<"add" | Rule>();
   const close = () => (setOpen(undefined), props.changed());
@@ -153,13 +165,13 @@ export function AccessRules(props: { rules: Rule[] | undefined; users: string[];
         <div className="scroll tall">
           <table aria-label="ACLs">
             <thead>
-              <tr><th>User</th><th className="extra">Rule</th><th className="extra">Operation</th><th className="extra">On</th><th className="extra">From</th><th><span className="sr">Changes</span></th></tr>
+              <tr><th>User or role</th><th className="extra">Rule</th><th className="extra">Operation</th><th className="extra">On</th><th className="extra">From</th><th><span className="sr">Changes</span></th></tr>
             </thead>
             <tbody>
               {found.slice(0, SHOWN).map((rule) => (
                 <tr key={JSON.stringify(rule)}>
                   <td className="name">
-                    {rule.principal === EVERYBODY ? <i>everybody</i> : userOf(rule.principal)}
+                    <Principal principal={rule.principal} />
                     <span className="narrow">{verdict(rule)} <span className="muted">{describe(rule)}</span></span>
                   </td>
                   <td className="extra">{verdict(rule)}</td>
@@ -174,7 +186,7 @@ export function AccessRules(props: { rules: Rule[] | undefined; users: string[];
           <Truncated total={found.length} what="ACL" />
         </div>
       )}
-      {open === "add" && <AddDialog users={props.users} me={me} close={close} />}
+      {open === "add" && <AddDialog users={props.users} roles={props.roles} me={me} close={close} />}
       {typeof open === "object" && <RemoveDialog rule={open} rules={props.rules ?? []} me={me} close={close} />}
     </Panel>
   );
