@@ -1,18 +1,21 @@
-// One person's Chromium, for `company-logins`: a line of JSON in, a line out. The last argument is the dashboard's URL.
+// One person's Chromium, for `company-logins`: a line of JSON in, a line out.
+//
+//   node browser.mjs PROFILE-DIRECTORY DASHBOARD-URL
 //
 // Each request returns when the page has what the request expects, and fails with the page's text otherwise.
 
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
 
-const dashboard = process.argv.at(-1);
-const browser = await chromium.launch({
+const [profile, dashboard] = process.argv.slice(2);
+const context = await chromium.launchPersistentContext(profile, {
+  locale: "en-GB",
+  ignoreHTTPSErrors: true,
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
   // The browser reaches only the test's servers.
   args: ["--no-sandbox", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.*"],
   env: { ...process.env, DBUS_SYSTEM_BUS_ADDRESS: "disabled:", DBUS_SESSION_BUS_ADDRESS: "disabled:" },
 });
-const context = await browser.newContext({ locale: "en-GB", ignoreHTTPSErrors: true });
 const page = await context.newPage();
 const devtools = await context.newCDPSession(page);
 
@@ -103,4 +106,4 @@ for await (const line of createInterface({ input: process.stdin })) {
     console.log(JSON.stringify({ error: `${error.message.slice(0, 300)}\n${page.url().split("?")[0]} shows: ${shown}` }));
   }
 }
-await browser.close();
+await context.close();

@@ -1,5 +1,7 @@
 """A person with a browser, the command line, kcat and Kafka's tools for Java."""
+import contextlib
 import re
+import sqlite3
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -43,10 +45,17 @@ class Person:
         # Every token that this person has had.
         self.tokens: set[str] = set()
         self.login_logs: list[Path] = []
-        self.browser = Driver(["node", "browser.mjs"], home("chromium"), cluster.dashboard, self.directory / "browser.txt")
+        self.profile = self.directory / "profile"
+        self.browser = Driver(["node", "browser.mjs", str(self.profile)], home("chromium"), cluster.dashboard, self.directory / "browser.txt")
 
     def browse(self, do: str, **request: Any) -> dict[str, Any]:
         return self.browser.ask(do, 90, wait_ms=patience(30) * 1000, **request)
+
+    def close_browser(self) -> list[str]:
+        """Returns the URLs that Chromium has stored as visited."""
+        self.browser.close()
+        with contextlib.closing(sqlite3.connect(self.profile / "Default/History")) as history:
+            return [url for (url,) in history.execute("SELECT url FROM urls")]
 
     # -- the dashboard
 
