@@ -53,7 +53,7 @@ mod tests {
         let flood = join_all((0..1000).map(|_| async { pace.turn(&greedy).await.is_ok() }));
         let login = async {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            pace.turn(&modest).await.unwrap();
+            drop(pace.turn(&modest).await.unwrap());
             began.elapsed()
         };
         let (outcomes, waited) = tokio::join!(flood, login);
