@@ -191,6 +191,8 @@ mod tests {
             .map(|line| if is_setting(line) { line.trim_start_matches("# ") } else { line })
             .flat_map(|line| [line, "\n"])
             .collect();
+        // The examples turn single sign-on on, which needs the authorizer.
+        let all = all.replace("\nauthorizer.enable = false", "\nauthorizer.enable = true");
         let loaded = load_text(&all).unwrap();
         assert!(loaded.config.form_cluster.is_some(), "uncommenting had no effect");
     }
