@@ -370,6 +370,7 @@ impl Inner {
                 | Command::UnfenceBroker { .. }
                 | Command::AlterCredentials { .. }
                 | Command::AlterAcls { .. }
+                | Command::AlterRoles { .. }
         );
         if !is_exposed || image.metadata_version < ORDERED_PROPOSALS_SINCE {
             return command;

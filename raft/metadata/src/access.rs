@@ -3,6 +3,8 @@
 use crate::image::CommitOrigin;
 use crate::machine::check_topic_name;
 use crate::rejection::Rejection;
+use crate::roles::{ROLE_PREFIX, check_role_name};
+use crate::version::{MetadataVersion, ROLES_SINCE};
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -139,7 +141,7 @@ pub struct Acl {
     pub pattern: PatternType,
     /// Name or prefix of the resource.
     pub name: Arc<str>,
-    /// `User:NAME`; `User:*` stands for everybody.
+    /// `User:NAME`, or `Role:NAME` from metadata version 15 on. `User:*` stands for everybody.
     pub principal: Arc<str>,
     /// IP address of the client; `*` stands for every address.
     pub host: Arc<str>,
@@ -147,7 +149,7 @@ pub struct Acl {
     pub permission: AclPermission,
 }
 
-/// The latest changes of users and rules, also of removed ones, by which late copies of earlier changes are
+/// The latest changes of users, roles and rules, also of removed ones, by which late copies of earlier changes are
 /// recognised.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessChanges {
@@ -192,13 +194,34 @@ impl std::fmt::Display for Acl {
 impl Acl {
     /// Checks the names of a rule.
     pub fn check(&self) -> Result<(), Rejection> {
+        self.check_in(MetadataVersion::LATEST)
+    }
+
+    /// Like [`Acl::check`], by the rules of a metadata version.
+    pub(crate) fn check_in(&self, version: MetadataVersion) -> Result<(), Rejection> {
         check_name("a resource name", &self.name)?;
         check_name("a principal", &self.principal)?;
         check_name("a host", &self.host)?;
+        let has_roles = version >= ROLES_SINCE;
+        if let Some(role) = self.role().filter(|_| has_roles) {
+            if self.permission == AclPermission::Deny {
+                return invalid(format!(
+                    "no rule can deny something to the role {role}, because a token may lack groups; deny it to \
+                     users, or allow the role less"
+                ));
+            }
+            return check_role_name(role);
+        }
         if self.principal.strip_prefix("User:").is_none_or(str::is_empty) {
-            return invalid(format!("a principal is written User:NAME, not {}", self.principal));
+            let forms = if has_roles { "User:NAME or Role:NAME" } else { "User:NAME" };
+            return invalid(format!("a principal is written {forms}, not {}", self.principal));
         }
         Ok(())
+    }
+
+    /// The name of the rule's role; `None` for a rule for users.
+    pub fn role(&self) -> Option<&str> {
+        self.principal.strip_prefix(ROLE_PREFIX)
     }
 }
 
@@ -239,14 +262,14 @@ pub fn check_new_user(name: &str) -> Result<(), Rejection> {
     check_blanks(name)
 }
 
-fn check_blanks(user: &str) -> Result<(), Rejection> {
+pub(crate) fn check_blanks(user: &str) -> Result<(), Rejection> {
     if user != user.trim() {
         return invalid(format!("the user name '{user}' begins or ends with a blank; write it without"));
     }
     Ok(())
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), Rejection> {
+pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Rejection> {
     if name.is_empty() || name.len() > MAX_ACCESS_NAME_BYTES {
         return invalid(format!("{what} has 1 to {MAX_ACCESS_NAME_BYTES} bytes"));
     }
@@ -256,6 +279,6 @@ fn check_name(what: &str, name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn invalid<T>(why: String) -> Result<T, Rejection> {
+pub(crate) fn invalid<T>(why: String) -> Result<T, Rejection> {
     Err(Rejection::Invalid(why))
 }

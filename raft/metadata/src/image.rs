@@ -129,7 +129,10 @@ pub struct Image {
     pub users: Map<Arc<str>, Arc<UserCredentials>>,
     #[serde(skip)]
     pub acls: Set<Acl>,
-    /// Raft index of the last change of `users` or `acls`.
+    /// Members by the name of their role.
+    #[serde(skip)]
+    pub roles: Map<Arc<str>, Arc<crate::roles::RoleMembers>>,
+    /// Raft index of the last change of `users`, `acls` or `roles`.
     #[serde(skip)]
     pub access_changed_at: u64,
     #[serde(skip)]
@@ -169,6 +172,11 @@ pub struct Image {
     /// From metadata version 15 on. Read it with [`Image::broker_state`].
     #[serde(skip)]
     pub broker_states: BTreeMap<BrokerId, crate::broker_state::RecordedState>,
+    /// This and the next field need metadata version 15.
+    #[serde(skip)]
+    pub sessions: crate::sessions::Sessions,
+    #[serde(skip)]
+    pub session_ends: crate::sessions::SessionEnds,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -408,6 +416,10 @@ pub struct Delta {
     pub quotas: bool,
     /// Users whose credentials changed.
     pub users: BTreeSet<Arc<str>>,
+    /// Roles that were created, changed or removed.
+    pub roles: BTreeSet<Arc<str>>,
+    /// Sessions that have begun or ended.
+    pub sessions: BTreeSet<crate::sessions::SessionId>,
     /// Some access rule changed.
     pub acls: bool,
     /// Some configuration of a running node changed.
@@ -429,7 +441,8 @@ impl Delta {
         let Delta { brokers, topics, partitions, groups, offsets, offset_keys, users, .. } = self;
         let RegistryDelta { schemas, subjects, contexts } = &self.registry;
         let TransactionsDelta { ids, closing } = &self.transactions;
-        let cluster = brokers.len() + topics.len() + partitions.len() + users.len() + self.links.key_count();
+        let access = users.len() + self.roles.len() + self.sessions.len();
+        let cluster = brokers.len() + topics.len() + partitions.len() + access + self.links.key_count();
         let consumers =
             groups.len() + offsets.len() + offset_keys.len() + self.group_configs.len() + self.progress.len();
         cluster + consumers + schemas.len() + subjects.len() + contexts.len() + ids.len() + closing.len()
@@ -453,6 +466,8 @@ impl Delta {
         self.progress.extend(other.progress);
         self.quotas |= other.quotas;
         self.users.extend(other.users);
+        self.roles.extend(other.roles);
+        self.sessions.extend(other.sessions);
         self.acls |= other.acls;
         self.node_configs |= other.node_configs;
         self.tiers |= other.tiers;

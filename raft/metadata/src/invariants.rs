@@ -109,6 +109,11 @@ impl Image {
         if self.users.iter().any(|(_, credentials)| credentials.is_empty()) {
             return Err("a user has no credentials".to_owned());
         }
+        let denies_role =
+            |acl: &&crate::Acl| acl.role().is_some() && acl.permission == crate::AclPermission::Deny;
+        if let Some(acl) = self.acls.iter().find(denies_role) {
+            return Err(format!("a rule denies something to {}", acl.principal));
+        }
         if let Some((id, _)) = self.brokers.iter().find(|(id, b)| b.id != **id || b.epoch.0 > self.index) {
             return Err(format!(
                 "broker {id} is stored under another id, or has an epoch above the image's index"

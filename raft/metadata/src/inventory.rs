@@ -58,6 +58,8 @@ inventory! {
     NodeSettings "node settings" [node_configs],
     /// Names and SCRAM keys.
     Users "users" [users],
+    /// Names, with their users and a provider's groups. They precede the rules that name them.
+    Roles "roles" [roles],
     /// They come last, because a rule may take permissions from the user who applies the other kinds.
     AccessRules "access rules" [acls],
     ;
@@ -73,6 +75,8 @@ inventory! {
         [groups, consumer_groups, share_groups],
     "only the committed results of transactions are copied, as records and offsets; producers begin again"
         [transactions, transaction_limit, next_producer_id],
+    "people log in again; a copy would outlast their logout"
+        [sessions, session_ends],
     "expiry begins again with the copy"
         [offset_clock, offsets_expire, empty_since, transaction_clock],
     "they guard this cluster's log against late commands"

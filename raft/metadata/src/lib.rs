@@ -13,6 +13,8 @@
 //! * `links`: links to other clusters, with their topics and groups;
 //! * `node_configs`: configuration of nodes that changes while they run;
 //! * `registry`: schemas, subjects and contexts of the schema registry;
+//! * `roles`: named sets of users and of an identity provider's groups;
+//! * `sessions`: the sessions of single sign-on;
 //! * `share`: settings, members and progress of share groups;
 //! * `snapshot`: the encoding of a whole image;
 //! * `tier`: the records of tiered topics that are in the bucket;
@@ -38,6 +40,8 @@ mod positions;
 pub mod quotas;
 pub mod registry;
 pub mod rejection;
+pub mod roles;
+pub mod sessions;
 pub mod share;
 pub mod slow;
 pub mod snapshot;

@@ -112,6 +112,7 @@ part_table! {
         30 balances_by_default,
         31 lacking_listener,
         32 broker_states,
+        33 session_ends,
     }
     // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
     // state store stores them with the items that they belong to.
@@ -134,6 +135,8 @@ part_table! {
         114 progress,
         115 tiers,
         130 placement_rules,
+        135 roles,
+        136 sessions,
     }
 }
 

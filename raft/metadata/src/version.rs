@@ -177,6 +177,10 @@ pub const BALANCING_SINCE: MetadataVersion = MetadataVersion::V14;
 pub const BROKER_STATES_SINCE: MetadataVersion = MetadataVersion::V15;
 /// A topic stores a number as it was declared, also beyond the limits within which it takes effect.
 pub const DECLARED_NUMBERS_SINCE: MetadataVersion = MetadataVersion::V15;
+/// The sessions of single sign-on.
+pub const SESSIONS_SINCE: MetadataVersion = MetadataVersion::V15;
+/// Roles, and access rules for them.
+pub const ROLES_SINCE: MetadataVersion = MetadataVersion::V15;
 
 impl Default for MetadataVersion {
     fn default() -> Self {

@@ -12,6 +12,8 @@ mod partitions;
 mod properties;
 mod registry;
 mod replication;
+mod roles;
+mod sessions;
 mod share_groups;
 mod share_settings;
 mod tiers;

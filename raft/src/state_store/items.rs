@@ -22,6 +22,8 @@
 //!   l │ topic id 16 │ partition BE   count before a replica was given up
 //!   M │ topic id 16 │ partition BE   PlacementRule
 //!   u │ user                         UserCredentials
+//!   A │ role                         RoleMembers
+//!   U │ digest of a token 32         Session
 //!   a                                all access rules
 //!   c                                AccessChanges
 //!   s │ postcard of SchemaKey        StoredSchema
@@ -46,6 +48,7 @@ use std::io;
 use std::sync::Arc;
 use strandline_metadata::links::{LinkNote, Links, LinksDelta};
 use strandline_metadata::registry::{SchemaKey, Subject};
+use strandline_metadata::sessions::SessionId;
 use strandline_metadata::snapshot;
 use strandline_metadata::transactions::{ClosingTransaction, TransactionalProducer};
 use strandline_metadata::{Broker, CommittedOffset, ConsumerGroup, Delta, Group, Image, Partition, Topic};
@@ -111,10 +114,16 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
     for user in &delta.users {
         put(batch, user_key(user), image.users.get(user).map(|u| encode(&**u)));
     }
+    for id in &delta.sessions {
+        put(batch, session_key(*id), image.sessions.get(*id).map(encode));
+    }
+    for role in &delta.roles {
+        put(batch, role_key(role), image.roles.get(role).map(encode));
+    }
     if delta.acls {
         put(batch, ACLS.to_vec(), Some(encode(&image.acls)));
     }
-    if delta.acls || !delta.users.is_empty() {
+    if delta.acls || !delta.users.is_empty() || !delta.roles.is_empty() {
         put(batch, ACCESS_CHANGES.to_vec(), Some(encode(&image.access_changes)));
     }
     if delta.quotas {
@@ -205,6 +214,7 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.given_up.iter().map(|(tp, count)| (given_up_key(*tp), encode(count))))
         .chain(image.placement_rules.iter().map(|(tp, rule)| (placement_rule_key(*tp), encode(rule))))
         .chain(image.users.iter().map(|(user, u)| (user_key(user), encode(&**u))))
+        .chain(image.roles.iter().map(|(role, members)| (role_key(role), encode(members))))
         .chain(image.registry.schemas().iter().map(|(key, schema)| (schema_key(key), encode(schema))))
         .chain(image.registry.subjects().iter().map(|(name, state)| (subject_key(name), encode(state))))
         .chain(image.registry.contexts().iter().map(|(name, state)| (context_key(name), encode(state))))
@@ -215,6 +225,7 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.progress.iter().map(|(id, tp, progress)| (progress_key(id, tp), encode(progress))))
         .chain(image.tiers.logs.iter().map(|(tp, log)| (remote_log_key(*tp), encode(log))))
         .chain(encode_bucket(image).map(|value| (BUCKET.to_vec(), value)))
+        .chain(image.sessions.iter().map(|(id, session)| (session_key(id), encode(session))))
         .chain(link_items(&image.links))
         .chain([
             (QUOTAS.to_vec(), encode(&image.quotas)),
@@ -235,6 +246,7 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b'a' => image.acls = decode(value)?,
         b'c' => image.access_changes = decode(value)?,
         b'u' => image.users.insert_mut(text(key)?.into(), decode(value)?),
+        b'A' => image.roles.insert_mut(text(key)?.into(), decode(value)?),
         b'r' => image.replication.insert_mut(decode_topic(key)?, decode(value)?),
         b'w' => image.awaited_replicas.insert_mut(decode_topic(key)?, decode(value)?),
         b'i' => image.inherited_configs.insert_mut(decode_topic(key)?, decode(value)?),
@@ -244,6 +256,10 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b's' => image.registry.put_schema(decode(key)?, Some(decode(value)?)),
         b'j' => image.registry.put_subject(decode(key)?, Some(decode(value)?)),
         b'y' => image.registry.put_context(text(key)?.into(), decode(value)?),
+        b'U' => {
+            let id = key.try_into().map_err(|_| invalid("a session key"))?;
+            image.sessions.insert(SessionId(id), decode(value)?);
+        }
         b'd' => {
             let (producer, extras) = decode_with(value)?;
             image.transactions.restore(text(key)?.into(), TransactionalProducer { extras, ..producer });
@@ -338,6 +354,10 @@ fn user_key(user: &str) -> Vec<u8> {
     [b"u".as_slice(), user.as_bytes()].concat()
 }
 
+fn session_key(id: SessionId) -> Vec<u8> {
+    [b"U".as_slice(), &id.0].concat()
+}
+
 fn schema_key(key: &SchemaKey) -> Vec<u8> {
     [b"s".as_slice(), &encode(key)].concat()
 }
@@ -400,6 +420,10 @@ fn consumer_group_key(group: &str) -> Vec<u8> {
 
 fn group_configs_key(group: &str) -> Vec<u8> {
     [b"C".as_slice(), group.as_bytes()].concat()
+}
+
+fn role_key(role: &str) -> Vec<u8> {
+    [b"A".as_slice(), role.as_bytes()].concat()
 }
 
 fn share_group_key(group: &str) -> Vec<u8> {

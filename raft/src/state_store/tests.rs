@@ -329,6 +329,47 @@ fn links_are_restored_after_each_of_their_steps() {
 }
 
 #[test]
+fn roles_are_restored_after_each_of_their_steps() {
+    use strandline_metadata::roles::{RoleChange, RoleEdit, RoleMembers};
+    let members = RoleMembers { users: ["u".into()].into(), provider_groups: ["g".into()].into() };
+    let alter =
+        |role: &str, edit| Command::AlterRoles { changes: vec![RoleChange { role: role.into(), edit }] };
+    let steps = [
+        Command::SetMetadataVersion { version: MetadataVersion::V15 },
+        alter("a", RoleEdit::Add(members.clone())),
+        alter("b", RoleEdit::Replace(members.clone())),
+        alter("a", RoleEdit::Remove(members)),
+        alter("b", RoleEdit::Delete),
+    ];
+    check_each_step(steps.into_iter());
+}
+
+#[test]
+fn sessions_are_restored_after_each_of_their_steps() {
+    use strandline_metadata::sessions::{Session, SessionId};
+    let begin = |number: u8, now_ms| {
+        let groups = vec!["g".into()];
+        let session = Session {
+            user: "u".into(),
+            email: None,
+            groups,
+            groups_problem: None,
+            expires_at_ms: now_ms + 5,
+        };
+        Command::BeginSession { id: SessionId([number; 32]), session: Arc::new(session), now_ms, seen: 0 }
+    };
+    let steps = [
+        Command::SetMetadataVersion { version: MetadataVersion::V15 },
+        begin(1, 0),
+        begin(2, 1),
+        Command::EndSessions { ids: vec![SessionId([2; 32])] },
+        // It removes the first one, which has expired.
+        begin(3, 5),
+    ];
+    check_each_step(steps.into_iter());
+}
+
+#[test]
 fn tiers_are_restored_after_each_of_their_steps() {
     let topic = TopicId(CLUSTER);
     let tier = TierId(6);

@@ -4,12 +4,14 @@
 //! * `filter`: selection of access rules for lists and removals;
 //! * `numbers`: Kafka's numbers for the parts of a rule;
 //! * `principal`: names of the subjects of client certificates (`ssl.principal.mapping.rules`);
+//! * `roles`: the roles of users and of an identity provider's groups;
 //! * `scram`: the server's side of SCRAM (RFC 5802, RFC 7677).
 
 pub mod authorize;
 pub mod filter;
 pub mod numbers;
 pub mod principal;
+pub mod roles;
 pub mod scram;
 
 /// SASL mechanisms with which clients may log in.

@@ -597,6 +597,23 @@ pub enum Command {
         recorded: crate::broker_state::RecordedState,
         seen: u64,
     },
+    /// Creates, changes and removes roles: all or none. `Invalid` for a name, and beyond the limits of roles.
+    AlterRoles {
+        changes: Vec<crate::roles::RoleChange>,
+    },
+    /// Adds a session, and ends those that have expired by `now_ms` or are beyond the limits of [`crate::sessions`].
+    /// `Outdated` if a session with this id may have ended after `seen`: the proposer then draws another token.
+    /// `Invalid` if the user has a password.
+    BeginSession {
+        id: crate::sessions::SessionId,
+        session: Arc<crate::sessions::Session>,
+        now_ms: i64,
+        seen: u64,
+    },
+    /// Ends sessions. Those that do not exist are skipped, so a late copy ends no newer one.
+    EndSessions {
+        ids: Vec<crate::sessions::SessionId>,
+    },
 }
 
 /// Returns partition `number` of `topic`.

@@ -604,6 +604,34 @@ fn the_states_of_brokers_keep_their_bytes() {
 }
 
 #[test]
+fn the_changes_of_roles_keep_their_bytes() {
+    use crate::links::{LinkChange, LinkNote};
+    use crate::roles::{RoleChange, RoleEdit, RoleMembers};
+    let members = RoleMembers { users: ["u".into()].into(), provider_groups: ["g".into()].into() };
+    for (edit, agreed) in [
+        (RoleEdit::Add(members.clone()), "4a01017200010175010167"),
+        (RoleEdit::Remove(members.clone()), "4a01017201010175010167"),
+        (RoleEdit::Replace(members), "4a01017202010175010167"),
+        (RoleEdit::Delete, "4a01017203"),
+    ] {
+        let command = Command::AlterRoles { changes: vec![RoleChange { role: "r".into(), edit }] };
+        assert_eq!((command.required_version(), command.encode()), (MetadataVersion::V15, bytes(agreed)));
+    }
+    for (change, agreed) in [
+        (
+            LinkChange::AccessRoles(vec![RoleChange { role: "r".into(), edit: RoleEdit::Delete }]),
+            "0801017203",
+        ),
+        (LinkChange::Notes { add: vec![LinkNote::AccessRole("r".into())], remove: vec![] }, "01010c017200"),
+    ] {
+        assert_eq!(
+            (change.since(), postcard::to_stdvec(&change).unwrap()),
+            (MetadataVersion::V15, bytes(agreed))
+        );
+    }
+}
+
+#[test]
 fn released_responses_keep_their_bytes() {
     let released = bytes(RELEASED_RESPONSES);
     assert_eq!(postcard::to_stdvec(&responses()).unwrap(), released);

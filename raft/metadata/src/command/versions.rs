@@ -98,6 +98,8 @@ impl Command {
             Command::SetSlow { .. } => MetadataVersion::V13,
             Command::Coordinated { .. } => MetadataVersion::V14,
             Command::Rebalance { .. } | Command::SetPlacementRule { .. } => MetadataVersion::V14,
+            Command::AlterRoles { .. } => MetadataVersion::V15,
+            Command::BeginSession { .. } | Command::EndSessions { .. } => MetadataVersion::V15,
             Command::SetBrokerState { .. } => MetadataVersion::V15,
         }
     }

@@ -19,6 +19,7 @@ use crate::access::{Acl, CredentialChange};
 use crate::command::Command;
 use crate::quotas::QuotaEntity;
 use crate::registry::{Scope, StoredSchema, Subject, Version};
+use crate::roles::RoleChange;
 use crate::share::{GroupConfigs, ShareCopy};
 use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
@@ -61,6 +62,8 @@ pub enum LinkChange {
     /// and `GroupRunsHere` if a member subscribes to one of the topics. The group goes with its last
     /// progress.
     ShareProgress { group: Arc<str>, changes: Vec<(TopicPartition, Option<ShareCopy>)>, now_ms: i64 },
+    /// Like `AlterRoles`.
+    AccessRoles(Vec<RoleChange>),
 }
 
 /// One change of a registry that follows another one. A schema exists as long as a version has it.
@@ -89,6 +92,7 @@ impl LinkChange {
             | Self::Quota { .. }
             | Self::Schemas { .. } => MetadataVersion::V8,
             Self::GroupConfigs { .. } | Self::ShareProgress { .. } => MetadataVersion::V10,
+            Self::AccessRoles(_) => MetadataVersion::V15,
         }
     }
 
@@ -99,9 +103,11 @@ impl LinkChange {
             Self::Rules { add, remove } => Some(Command::AlterAcls { add, remove }),
             Self::Users(changes) => Some(Command::AlterCredentials { changes }),
             Self::Quota { entity, changes } => Some(Command::AlterQuotas { entity, changes }),
-            Self::Role(_) | Self::Schemas { .. } | Self::GroupConfigs { .. } | Self::ShareProgress { .. } => {
-                None
-            }
+            Self::Role(_)
+            | Self::Schemas { .. }
+            | Self::GroupConfigs { .. }
+            | Self::ShareProgress { .. }
+            | Self::AccessRoles(_) => None,
         }
     }
 }

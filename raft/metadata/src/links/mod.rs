@@ -89,6 +89,8 @@ pub enum LinkNote {
     Offset { group: Arc<str>, partition: TopicPartition, there: Offset, here: Offset, is_sent: bool },
     /// The settings of this group came from the remote cluster. Needs metadata version 10.
     GroupConfigs(Arc<str>),
+    /// The members of this role came from the remote cluster. Needs metadata version 15.
+    AccessRole(Arc<str>),
 }
 
 /// Keys of [`Links`] that changed. A change of a topic's state also names its partitions in `Delta::partitions`, and
@@ -206,6 +208,7 @@ impl LinkNote {
     /// The metadata version that introduced the variant.
     pub fn since(&self) -> MetadataVersion {
         match self {
+            Self::Rule(acl) if acl.role().is_some() => MetadataVersion::V15,
             Self::Rule(_)
             | Self::Quota(_)
             | Self::User(_)
@@ -218,6 +221,7 @@ impl LinkNote {
             | Self::Missed { .. }
             | Self::Offset { .. } => MetadataVersion::V8,
             Self::GroupConfigs(_) => MetadataVersion::V10,
+            Self::AccessRole(_) => MetadataVersion::V15,
         }
     }
 
@@ -226,6 +230,7 @@ impl LinkNote {
         let fits = |name: &Arc<str>| name.len() <= MAX_ACCESS_NAME_BYTES;
         match self {
             LinkNote::Rule(acl) => acl.check(),
+            LinkNote::AccessRole(name) => crate::roles::check_role_name(name),
             LinkNote::Quota(entity) => quotas::check(entity, &BTreeMap::new()),
             LinkNote::User(name) | LinkNote::Fence { topic: name } if fits(name) => Ok(()),
             LinkNote::HeldDeletes { topic, before } if fits(topic) && before.iter().all(fits) => Ok(()),

@@ -36,6 +36,10 @@ pub(super) fn alter_credentials(
         return Err(Rejection::Invalid(format!("a cluster has at most {MAX_USERS} users")));
     }
     image.users = users;
+    // The name now belongs to whoever has the password.
+    for change in changes.iter().filter(|change| change.credential.is_some()) {
+        super::sessions::end_of_user(image, &change.user, delta);
+    }
     image.access_changed_at = image.index;
     let changed = access_order::changed(image, changes);
     access_order::record(image, order, changed.into_iter());
@@ -52,7 +56,7 @@ pub(super) fn alter_acls(
     delta: &mut Delta,
 ) -> CommandResult {
     check_count(add.len() + remove.len())?;
-    add.iter().try_for_each(Acl::check)?;
+    add.iter().try_for_each(|acl| acl.check_in(image.metadata_version))?;
     let mut acls = image.acls.clone();
     for acl in remove {
         acls.remove_mut(acl);
@@ -70,7 +74,7 @@ pub(super) fn alter_acls(
     Ok(Response::Done)
 }
 
-fn check_count(changes: usize) -> Result<(), Rejection> {
+pub(super) fn check_count(changes: usize) -> Result<(), Rejection> {
     if changes > MAX_ACCESS_CHANGES {
         return Err(Rejection::Invalid(format!("at most {MAX_ACCESS_CHANGES} changes at once")));
     }

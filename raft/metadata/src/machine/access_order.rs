@@ -1,11 +1,12 @@
-//! Recognition of late copies of changes of users and rules. A change is late if the same user or rule was changed
-//! after its proposer had seen the metadata: somebody may have done that on purpose. Changes of different users and
-//! rules do not concern each other.
+//! Recognition of late copies of changes of users, roles and rules. A change is late if the same item was changed
+//! after its proposer had seen the metadata: somebody may have done that on purpose. Changes of different items do not
+//! concern each other.
 
 use super::order::is_newer;
 use crate::access::{AccessChanges, Acl, CredentialChange};
 use crate::command::{Command, ProposalOrder, Rejection};
 use crate::image::{CommitOrigin, Image};
+use crate::roles::RoleChange;
 use std::collections::BTreeSet;
 
 /// Changes that are kept at least. One command has at most as many.
@@ -15,10 +16,13 @@ const CHANGES_KEPT: usize = crate::access::MAX_ACCESS_CHANGES;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AccessItem<'a> {
     Credentials(&'a str),
-    /// The removal of a user's last credential. A rule for the user that was ordered before must not appear after
-    /// it.
+    /// The removal of a user's last credential. A rule or a membership for the user that was ordered before must
+    /// not appear after it.
     Removal(&'a str),
     Rule(&'a Acl),
+    Role(&'a str),
+    /// The removal of a role. A rule for the role that was ordered before must not appear after it.
+    RoleRemoval(&'a str),
 }
 
 impl AccessItem<'_> {
@@ -28,6 +32,8 @@ impl AccessItem<'_> {
             AccessItem::Credentials(user) => (0, user.as_bytes().to_vec()),
             AccessItem::Removal(user) => (1, user.as_bytes().to_vec()),
             AccessItem::Rule(acl) => (2, postcard::to_stdvec(acl).expect("a rule can be encoded")),
+            AccessItem::Role(role) => (3, role.as_bytes().to_vec()),
+            AccessItem::RoleRemoval(role) => (4, role.as_bytes().to_vec()),
         };
         strandline_record::crc64_of_parts(&[&[kind], &bytes])
     }
@@ -38,6 +44,7 @@ impl std::fmt::Display for AccessItem<'_> {
         match self {
             AccessItem::Credentials(user) | AccessItem::Removal(user) => write!(f, "user {user}"),
             AccessItem::Rule(acl) => write!(f, "a rule of {} for {}", acl.principal, acl.name),
+            AccessItem::Role(role) | AccessItem::RoleRemoval(role) => write!(f, "role {role}"),
         }
     }
 }
@@ -52,7 +59,13 @@ pub(super) fn check(image: &Image, order: &ProposalOrder, command: &Command) -> 
             let users = add.iter().filter_map(|acl| acl.principal.strip_prefix("User:"));
             let users: BTreeSet<&str> = users.collect();
             let rules = add.iter().chain(remove).map(AccessItem::Rule);
-            rules.chain(users.into_iter().map(AccessItem::Removal)).collect()
+            let roles = add.iter().filter_map(Acl::role).map(AccessItem::RoleRemoval);
+            rules.chain(users.into_iter().map(AccessItem::Removal)).chain(roles).collect()
+        }
+        Command::AlterRoles { changes } => {
+            let roles = changes.iter().map(|change| AccessItem::Role(&change.role));
+            let users = changes.iter().filter_map(RoleChange::new_members).flat_map(|members| &members.users);
+            roles.chain(users.map(|user| AccessItem::Removal(user))).collect()
         }
         _ => return Ok(()),
     };

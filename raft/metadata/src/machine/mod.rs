@@ -15,6 +15,8 @@
 //!   quotas      AlterQuotas
 //!   replication  SetReplication  OrderReassignment  SetCordoned  SetStandby  Rebalance  SetPlacementRule
 //!   access      AlterCredentials  AlterAcls
+//!   roles       AlterRoles
+//!   sessions    BeginSession  EndSessions
 //!   node_configs  AlterNodeConfigs
 //!   registry    RegisterSchema  DeleteSchemas  AlterRegistryScope
 //!   transactions  BeginProducer  AddToTransaction  AddTransactionOffsets  EndTransaction  AbortTransaction
@@ -52,6 +54,8 @@ mod partitions;
 mod quotas;
 mod registry;
 mod replication;
+mod roles;
+mod sessions;
 mod share;
 mod store;
 mod tiers;
@@ -62,6 +66,7 @@ pub use groups::{ASSIGNMENT_RESERVE_BYTES, MAX_GROUP_BYTES, MAX_GROUP_ID_BYTES, 
 pub use links::pause_all_links;
 pub use offsets::{MAX_OFFSET_BYTES, MAX_OFFSET_METADATA_BYTES};
 pub use replication::MAX_REPLICAS;
+pub use sessions::end_all_sessions;
 pub use topics::{MAX_TOPIC_NAME_BYTES, MAX_TOPIC_PARTITIONS, altered_configs, check_topic_name};
 pub use transactions::fence_all_producers;
 
@@ -220,6 +225,14 @@ fn decide(
         }
         Command::AlterCredentials { changes } => access::alter_credentials(image, changes, order, delta),
         Command::AlterAcls { add, remove } => access::alter_acls(image, add, remove, order, delta),
+        Command::AlterRoles { changes } => roles::alter(image, changes, order, delta),
+        Command::BeginSession { id, session, now_ms, seen } => {
+            sessions::begin(image, *id, session, *now_ms, *seen, delta)
+        }
+        Command::EndSessions { ids } => {
+            sessions::end(image, ids, delta);
+            Ok(Response::Done)
+        }
         Command::RegisterSchema { subject, new, seen, max_bytes } => {
             links::check_own_registry(image, subject)?;
             registry::register(image, subject, new, *seen, *max_bytes, delta)

@@ -5,7 +5,7 @@ use crate::command::Response;
 use crate::image::{Delta, Image};
 use crate::links::{Link, LinkChange, LinkNote, LinkRole, LinkState, LinkTopicChange, Links};
 use crate::machine::store::CommandResult;
-use crate::machine::{access, quotas, share};
+use crate::machine::{access, quotas, roles, share};
 use std::sync::Arc;
 
 pub(in crate::machine) fn follow(
@@ -25,6 +25,7 @@ pub(in crate::machine) fn follow(
         LinkChange::Notes { add, remove } => alter_notes(image, link, (add, remove), delta),
         LinkChange::Rules { add, remove } => access::alter_acls(image, add, remove, None, delta),
         LinkChange::Users(changes) => access::alter_credentials(image, changes, None, delta),
+        LinkChange::AccessRoles(changes) => roles::alter(image, changes, None, delta),
         LinkChange::Quota { entity, changes } => quotas::alter(image, entity, changes, delta),
         LinkChange::GroupConfigs { group, configs } => {
             let present = image.group_configs.get(group).into_iter().flat_map(|present| present.keys());
