@@ -15,6 +15,12 @@ use strandline_wire::v1::access_client::AccessClient;
 use strandline_wire::v1::count_traffic_request::Stage as WireStage;
 use tonic::codegen::http::HeaderValue;
 
+/// Most bytes of a caller's groups in its header. In Base64 they take half of the 16 KiB that a node accepts for all
+/// headers of a call.
+const MAX_GROUP_BYTES: usize = 6 << 10;
+/// Most bytes that Protobuf adds to the name of a group.
+const GROUP_FRAMING_BYTES: usize = 3;
+
 /// The user whose permissions limit the calls of a client.
 #[derive(Clone)]
 pub(crate) enum OnBehalfOf {
@@ -47,10 +53,28 @@ impl Client {
     /// `must_decide`. `request` is for the audit log.
     #[doc(hidden)]
     pub fn on_behalf_of(&self, principal: &str, host: &str, request: &str, must_decide: bool) -> Client {
-        let principal = principal.to_owned();
-        let host = host.to_owned();
-        let request = request.to_owned();
-        let caller = v1::GatewayCaller { principal, host, request, must_decide };
+        self.on_behalf_of_member(principal, &[], host, request, must_decide)
+    }
+
+    /// Like [`Client::on_behalf_of`], for a caller with the roles of these groups
+    /// ([`AccessAnswer::provider_groups`](crate::AccessAnswer::provider_groups)). Groups beyond 6 KiB are left out, so
+    /// the caller lacks the roles that only they give.
+    #[doc(hidden)]
+    pub fn on_behalf_of_member(
+        &self,
+        principal: &str,
+        provider_groups: &[String],
+        host: &str,
+        request: &str,
+        must_decide: bool,
+    ) -> Client {
+        let caller = v1::GatewayCaller {
+            principal: principal.to_owned(),
+            host: host.to_owned(),
+            request: request.to_owned(),
+            must_decide,
+            provider_groups: fitting_groups(provider_groups),
+        };
         let header = HeaderValue::try_from(STANDARD_NO_PAD.encode(caller.encode_to_vec()));
         self.acting_for(header.map_or(OnBehalfOf::Nobody, OnBehalfOf::Caller))
     }
@@ -64,6 +88,20 @@ impl Client {
     fn acting_for(&self, on_behalf_of: OnBehalfOf) -> Client {
         Client { inner: Arc::new(self.inner.acting_for(on_behalf_of)), ..self.clone() }
     }
+}
+
+/// Returns the first groups, as many as fit into the header.
+fn fitting_groups(groups: &[String]) -> Vec<String> {
+    let mut bytes = 0;
+    let mut fitting = Vec::new();
+    for group in groups {
+        bytes += group.len() + GROUP_FRAMING_BYTES;
+        if bytes > MAX_GROUP_BYTES {
+            break;
+        }
+        fitting.push(group.clone());
+    }
+    fitting
 }
 
 /// The direction of bytes. Each has its own quota.

@@ -51,9 +51,10 @@ mod watchdog;
 pub use admin::Admin;
 pub use admin::access::{
     AccessAnswer, AccessFilter, AccessQuestion, AccessRule, AclFilter, AclOperation, AclResource, AclRule,
-    CallerCheck, HiddenKinds, NameMatching, Permission, ResourceType, SubjectRule, SubjectRuleFilter, User,
-    WhoAmI,
+    CallerCheck, HiddenKinds, NameMatching, Permission, ResourceType, Role, SubjectRule, SubjectRuleFilter,
+    User, WhoAmI,
 };
+pub use admin::access::{LoginOutcome, LoginRefusal, LoginStart, Session, SignOnAttempt};
 pub use admin::backlog::{Backlog, LogExtent};
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::bottlenecks::{Bottleneck, BottleneckOwner, BottleneckReport};

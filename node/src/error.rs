@@ -18,7 +18,13 @@ fn not_leader(leader: Option<BrokerId>) -> &'static str {
 }
 
 /// Says who may not do what, and the command that allows it.
-fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name: &str) -> String {
+fn denied(
+    principal: &str,
+    roles: &[Arc<str>],
+    operation: AclOperation,
+    resource: ResourceType,
+    name: &str,
+) -> String {
     let user = principal.strip_prefix("User:").unwrap_or(principal);
     let mut name_of_operation = String::new();
     for letter in format!("{operation:?}").chars() {
@@ -28,11 +34,12 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         name_of_operation.push(letter.to_ascii_lowercase());
     }
     let who = shell::option("--user", user);
+    let membership = membership(roles);
     // Only users who may write to no topic are asked for this permission, and it would not let them write.
     if operation == AclOperation::IdempotentWrite {
         return format!(
             "user {user} may not write to any topic; `strandline acl add {who} --topic TOPIC --allow write` allows it, \
-             unless another rule denies it"
+             unless another rule denies it{membership}"
         );
     }
     // Rules take patterns, so the name always has quotes.
@@ -60,8 +67,21 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
     };
     format!(
         "user {user} may not {name_of_operation} {thing}; `strandline acl add {who} {option} --allow {needed}` \
-         allows it{others}, unless another rule denies it"
+         allows it{others}, unless another rule denies it{membership}"
     )
+}
+
+/// Returns the end of a denial, which names the user's roles. It is empty for a user without roles.
+fn membership(roles: &[Arc<str>]) -> String {
+    /// A response may repeat the message for each of its topics.
+    const SHOWN: usize = 5;
+    let shown = roles[..roles.len().min(SHOWN)].join(", ");
+    match roles.len() {
+        0 => String::new(),
+        1 => format!("; the user has the role {shown}"),
+        2..=SHOWN => format!("; the user has the roles {shown}"),
+        count => format!("; the user has the roles {shown} and {} more", count - SHOWN),
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -156,9 +176,11 @@ pub enum ServeError {
     #[error("this client has used its byte quota for the next {} s; try again later", .0.as_secs())]
     OverQuota(std::time::Duration),
     /// An access rule is missing, or denies the request.
-    #[error("{}", denied(.principal, *.operation, *.resource, .name))]
+    #[error("{}", denied(.principal, .roles, *.operation, *.resource, .name))]
     Denied {
         principal: Arc<str>,
+        /// The principal's roles, none of which allows it.
+        roles: Arc<[Arc<str>]>,
         operation: AclOperation,
         resource: ResourceType,
         name: Arc<str>,
@@ -368,11 +390,11 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_rule_that_makes_the_command_work() {
-        let of_group = denied("User:ann", AclOperation::Describe, ResourceType::Group, "g");
+        let of_group = denied("User:ann", &[], AclOperation::Describe, ResourceType::Group, "g");
         assert!(of_group.contains("`strandline acl add --user ann --group 'g' --allow read`"), "{of_group}");
-        let of_producer = denied("User:ann", AclOperation::IdempotentWrite, ResourceType::Cluster, "");
+        let of_producer = denied("User:ann", &[], AclOperation::IdempotentWrite, ResourceType::Cluster, "");
         assert!(of_producer.contains("--user ann --topic TOPIC --allow write`"), "{of_producer}");
-        let odd = denied(r"User:Doe\, Jane", AclOperation::Delete, ResourceType::Group, "ann's");
+        let odd = denied(r"User:Doe\, Jane", &[], AclOperation::Delete, ResourceType::Group, "ann's");
         assert!(odd.contains(r"--user 'Doe\, Jane' --group 'ann'\''s' --allow delete`"), "{odd}");
     }
 

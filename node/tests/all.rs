@@ -53,6 +53,7 @@ mod registry;
 mod removal;
 mod requests;
 mod response_memory;
+mod roles;
 mod schema_ids;
 mod secured;
 mod short_replicas;

@@ -4,7 +4,8 @@ use crate::common::fuzz_client::request_frame;
 use crate::common::wire::{Wire, batch};
 use crate::common::{client, on_one_node, sdk, steady_cluster};
 use crate::kafka_share_groups::{beat, configure, coordinator, group, start_and_lag};
-use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
+use crate::roles::{client_with, role_rule};
+use crate::secured::{ADMIN, add_rules, admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -13,6 +14,7 @@ use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic, 
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use std::time::Duration;
+use strandline_client::{Credentials, Role};
 use strandline_kafka::acl::{ALLOW, DENY, GROUP, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::frame;
 use strandline_kafka::requests::{create_topic, metadata_of, produce, text};
@@ -425,6 +427,31 @@ fn every_fetch_and_acknowledgement_needs_permission_to_read_group_and_topic() {
             add_rules(&mut admin, vec![rule("eve", GROUP, LITERAL, "g", READ, DENY)]).await;
             assert_eq!(eve.acknowledge(accept).await, GroupAuthorizationFailed.code());
             assert_eq!(start_and_lag(&mut admin).await, (0, 2));
+        },
+    );
+}
+
+#[test]
+fn a_changed_role_reaches_a_share_session() {
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let mut admin = admin(node).await;
+            let topic = queue(&mut admin, &["0", "1"]).await;
+            set_password(&mut admin, "eve", "secret").await;
+            let rules =
+                vec![rule("eve", GROUP, LITERAL, "g", READ, ALLOW), role_rule("workers", TOPIC, "t", READ)];
+            add_rules(&mut admin, rules).await;
+            let roles = client_with(node, Credentials::password("admin", ADMIN)).admin();
+            let workers = Role::new("workers").user("eve");
+            roles.add_to_role(&workers).await.unwrap();
+            let mut eve = Worker::new(log_in(node, "eve", "secret").await, "e", topic);
+            assert_eq!(eve.take(1).await, [(0, 1)]);
+
+            roles.remove_from_role(&workers).await.unwrap();
+            let denied = TopicAuthorizationFailed.code();
+            assert_eq!(eve.fetch(1, &[]).await.responses[0].partitions[0].error_code, denied);
+            assert_eq!(eve.acknowledge(&[(0, 0, &[ACCEPT])]).await, denied);
         },
     );
 }

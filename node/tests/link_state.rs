@@ -1,13 +1,15 @@
 //! The state around the records across switches, promotions and cutovers.
 
 use crate::common::linked::{LINK, Side, eventually, on_two_clusters, on_two_clusters_with, topic_in};
-use crate::common::{Node, channel};
+use crate::common::{Node, channel, sdk};
 use crate::link_catalog::{await_setting, delete, set, wire};
+use crate::roles::role_rule;
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use kafka_protocol::error::ResponseError::{ClusterAuthorizationFailed, PolicyViolation};
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::*;
 use std::time::Duration;
+use strandline_client::{AccessFilter, Role};
 use strandline_kafka::acl::{ALLOW, ANY, CLUSTER, DENY, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::requests::text;
 use strandline_metadata::MetadataVersion;
@@ -281,5 +283,92 @@ fn a_closed_primary_refuses_the_changes_that_the_switch_would_undo() {
 
         step(remote, "a", Copying, false).await;
         remove_user(remote, "eve").await;
+    });
+}
+
+fn with_authorizer(node: &mut Node) {
+    node.config.authorizer_enable = true;
+    node.config.super_users.0.extend(["User:ANONYMOUS".into()]);
+}
+
+/// Adds the role `readers`, a rule for it, and one for the user `ann`.
+async fn add_readers(side: &Side) -> Role {
+    let readers = Role::new("readers").user("bob").provider_group("/eng");
+    sdk(&side.node().grpc()).admin().put_role(&readers).await.unwrap();
+    let rules = vec![role_rule("readers", TOPIC, "a", READ), rule("ann", TOPIC, LITERAL, "a", READ, ALLOW)];
+    add_rules(&mut wire(side).await, rules).await;
+    readers
+}
+
+/// Returns the roles, and the principals of the rules.
+async fn roles_and_principals(side: &Side) -> (Vec<Role>, Vec<String>) {
+    let admin = sdk(&side.node().grpc()).admin();
+    let rules = admin.list_access_rules(&AccessFilter::default()).await.unwrap();
+    (admin.list_roles().await.unwrap(), rules.into_iter().map(|rule| rule.principal).collect())
+}
+
+/// Returns the messages about the state in which the clusters differ.
+async fn state_differences(side: &Side) -> Vec<String> {
+    let request = v1::CompareLinkRequest { link: LINK.to_owned(), topics: Vec::new() };
+    let lacks = side.links().await.compare_link(request).await.unwrap().into_inner().lacks;
+    lacks
+        .into_iter()
+        .filter(|lack| lack.kind() == v1::link_lack::Kind::State)
+        .map(|lack| lack.message)
+        .collect()
+}
+
+#[test]
+fn a_mirror_follows_the_roles_and_their_rules_in_both_directions() {
+    on_two_clusters_with(1, 1, with_authorizer, async |local, remote| {
+        let readers = add_readers(remote).await;
+        mirror(local, remote).await;
+        let principals = vec!["Role:readers".to_owned(), "User:ann".to_owned()];
+        assert_eq!(roles_and_principals(local).await, (vec![readers], principals.clone()));
+        assert_eq!([state_differences(local).await, state_differences(remote).await], [[""; 0]; 2]);
+
+        let reduced = Role::new("readers").provider_group("/eng");
+        sdk(&remote.node().grpc()).admin().put_role(&reduced).await.unwrap();
+        switch(local, remote, "a").await;
+        switch(local, remote, "b").await;
+        assert_eq!(roles_and_principals(local).await, (vec![reduced], principals));
+
+        sdk(&local.node().grpc()).admin().delete_role("readers", false).await.unwrap();
+        sleep(ROUND).await;
+        assert_eq!(roles_and_principals(remote).await, (Vec::new(), vec!["User:ann".to_owned()]));
+    });
+}
+
+#[test]
+fn a_mirror_below_version_15_copies_the_other_rules_and_both_sides_say_what_it_lacks() {
+    let mut sides = [11, 12].map(|seed| Side { nodes: crate::common::steady_cluster(1, seed) });
+    sides[0].nodes[0].metadata_version_max = MetadataVersion::V14;
+    for side in &mut sides {
+        with_authorizer(&mut side.nodes[0]);
+        side.nodes[0].start();
+    }
+    let [local, remote] = &sides;
+    strandline_testbed::block_on(async {
+        for side in [local, remote] {
+            crate::common::client(side.node(), 1).await;
+        }
+        add_readers(remote).await;
+        mirror(local, remote).await;
+        assert_eq!(roles_and_principals(local).await, (Vec::new(), vec!["User:ann".to_owned()]));
+        for side in [local, remote] {
+            let differences = state_differences(side).await;
+            assert!(differences.iter().any(|text| text.contains("roles are not copied")), "{differences:?}");
+        }
+    });
+}
+
+#[test]
+fn a_migration_copies_no_rule_for_a_role() {
+    on_two_clusters_with(1, 1, with_authorizer, async |local, remote| {
+        remote.create_topic("a", 1, &[]).await;
+        add_readers(remote).await;
+        local.start_link(remote.as_source()).await;
+        sleep(ROUND).await;
+        assert_eq!(roles_and_principals(local).await, (Vec::new(), vec!["User:ann".to_owned()]));
     });
 }

@@ -98,6 +98,15 @@ impl Admin {
         Ok(Some(response.metadata_version).filter(|version| *version > 0))
     }
 
+    /// Returns the brokers with the addresses that they advertise to this client. It needs no permission.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    pub async fn brokers(&self) -> Result<Vec<Broker>> {
+        let response = self.metadata(v1::MetadataRequest::default()).await?;
+        Ok(response.brokers.iter().map(Broker::from).collect())
+    }
+
     /// Raises the metadata version to the newest one that all nodes support, which enables the new features
     /// of their release. After that, no node can go back to the previous release. Returns the versions from
     /// before the call.

@@ -9,7 +9,7 @@
 //! | `request` | name of the request: `CreateAcls`, `PutUser`, `DELETE /v1/topics/{topic}` |
 //! | `operation` | Kafka's name of the operation: `Read`, `Create`, …, or `Login` |
 //! | `resource`, `name` | `Topic` and its name, `Cluster` and `kafka-cluster`, … |
-//! | `change` | the user, rule or setting that was changed, or the topic that a permission on the cluster allowed to create, or the transaction to abort |
+//! | `change` | the user, role, rule, session or setting that was changed, or the topic that a permission on the cluster allowed to create, or the transaction to abort |
 //! | `allowed` | `true` or `false` |
 //! | `reason` | why a login failed |
 //! | `repeated` | how often the decision was repeated since its last line |
@@ -22,6 +22,7 @@ use crate::config::AuditLog;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_metadata::roles::{RoleChange, RoleEdit};
 use strandline_metadata::{AclOperation, Command, CredentialChange, ResourceType};
 
 /// Time for which a repeated decision is only counted.
@@ -125,6 +126,7 @@ fn changes(command: &Command) -> Vec<String> {
             let added = add.iter().map(|acl| format!("added the rule: {acl}"));
             added.chain(remove.iter().map(|acl| format!("removed the rule: {acl}"))).collect()
         }
+        Command::AlterRoles { changes } => changes.iter().flat_map(role_changes).collect(),
         Command::AlterNodeConfigs { node, set, unset } => {
             let whom = node.map_or_else(|| "all nodes".to_owned(), |node| format!("node {node}"));
             let set = set.iter().map(|(key, value)| format!("set {key}={value} for {whom}"));
@@ -142,6 +144,26 @@ fn changes(command: &Command) -> Vec<String> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Describes the change of a role. Each member has its own line, because a line's length is limited.
+fn role_changes(RoleChange { role, edit }: &RoleChange) -> Vec<String> {
+    let (summary, members, verb, preposition) = match edit {
+        RoleEdit::Add(members) => (format!("created or extended role {role}"), members, "added", "to"),
+        RoleEdit::Replace(members) => {
+            (format!("replaced all members of role {role}"), members, "added", "to")
+        }
+        RoleEdit::Remove(members) => (format!("reduced role {role}"), members, "removed", "from"),
+        RoleEdit::Delete => return vec![format!("removed role {role}")],
+    };
+    let mut lines = vec![summary];
+    for user in &members.users {
+        lines.push(format!("{verb} user {user} {preposition} role {role}"));
+    }
+    for group in &members.provider_groups {
+        lines.push(format!("{verb} provider group {group} {preposition} role {role}"));
+    }
+    lines
 }
 
 fn write(decision: &Decision, repeated: u64) {
@@ -266,6 +288,27 @@ impl Audit {
         self.record(decision, false, now_ms);
     }
 
+    /// Records the begin or the end of sessions. Each is a change, so it always has its own line.
+    pub fn session(&self, who: &Identity, request: &str, change: &str) {
+        if self.wanted == AuditLog::None {
+            return;
+        }
+        let decision = Decision {
+            principal: cut_shared(&who.principal),
+            host: cut_shared(&who.host),
+            protocol: who.protocol,
+            gateway: who.gateway.as_ref().map(|gateway| cut_shared(&gateway.identity.principal)),
+            request: request.into(),
+            change: cut(change).into(),
+            operation: None,
+            resource: ResourceType::Cluster,
+            name: Resource::Cluster.name().into(),
+            allowed: true,
+            reason: Box::default(),
+        };
+        write(&decision, 0);
+    }
+
     fn record(&self, decision: Decision, always: bool, now_ms: u64) {
         if always {
             return write(&decision, 0);
@@ -376,6 +419,27 @@ mod tests {
             "removed the password of user bob for SCRAM-SHA-256",
         ];
         assert_eq!(changes(&command), told);
+    }
+
+    #[test]
+    fn a_change_of_a_role_names_each_member() {
+        let members = strandline_metadata::roles::RoleMembers {
+            users: ["bob".into()].into(),
+            provider_groups: ["/eng".into()].into(),
+        };
+        let edits = [RoleEdit::Replace(members.clone()), RoleEdit::Remove(members), RoleEdit::Delete];
+        let command =
+            Command::AlterRoles { changes: edits.map(|edit| RoleChange { role: "pay".into(), edit }).into() };
+        let lines = [
+            "replaced all members of role pay",
+            "added user bob to role pay",
+            "added provider group /eng to role pay",
+            "reduced role pay",
+            "removed user bob from role pay",
+            "removed provider group /eng from role pay",
+            "removed role pay",
+        ];
+        assert_eq!(changes(&command), lines);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Identities, credentials and the resources that ACLs protect.
 
+use super::ProviderGroups;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::authorize::canonical_host;
 use strandline_metadata::ResourceType;
+use strandline_metadata::sessions::SessionId;
 use strandline_record::BrokerId;
 use zeroize::Zeroize;
 
@@ -44,6 +46,13 @@ pub struct Identity {
     pub protocol: Protocol,
     /// The gateway that makes the call for this user. The call may do only what both may do.
     pub gateway: Option<Arc<Gateway>>,
+    /// The groups that the identity provider names. Each decision resolves them to roles, so that a changed role
+    /// reaches open connections.
+    pub provider_groups: ProviderGroups,
+    /// The person's e-mail address, which is only shown.
+    pub email: Option<Arc<str>>,
+    /// The session of single sign-on with which the client has logged in.
+    pub session: Option<SessionId>,
 }
 
 /// A gateway that acts for a user.
@@ -64,6 +73,9 @@ impl Identity {
             is_node: false,
             protocol: Protocol::default(),
             gateway: None,
+            provider_groups: ProviderGroups::default(),
+            email: None,
+            session: None,
         }
     }
 
@@ -179,7 +191,7 @@ pub enum Credentials {
         user: String,
         password: Secret,
     },
-    /// A JWT, or a token of [`super::Access::internal_token`].
+    /// A JWT, a session's token, or a token of [`super::Access::internal_token`].
     Token(Secret),
 }
 

@@ -3,12 +3,15 @@
 //! * `identity`: identities, credentials and resources
 //! * `login`: passwords; `token`: JWTs and the tokens of nodes
 //! * `keys`: the keys that verify JWTs; `provider_client`: reads them by https
+//! * `groups`: the groups that an identity provider names; `roles`: the roles that follow from them
+//! * `sign_on`: single sign-on with OpenID Connect; `sessions`: the sessions that it begins
 //! * `audit`: the audit log
 //! * `refresh`: the task that keeps keys, passwords and the cluster's secret current
 //!
 //! Users and rules are part of the metadata. The decisions are made by `strandline_core::access`.
 
 mod audit;
+mod groups;
 mod identity;
 mod keys;
 mod login;
@@ -17,9 +20,13 @@ mod permissions;
 mod provider_client;
 pub mod quota;
 mod refresh;
+mod roles;
+mod sessions;
+mod sign_on;
 mod token;
 
 pub use audit::RequestDetails;
+pub use groups::ProviderGroups;
 pub use identity::{
     ANONYMOUS, CLUSTER_NAME, Credentials, Gateway, Identity, LoginError, Protocol, Resource, Secret,
 };
@@ -29,6 +36,8 @@ pub use owner::owner_of;
 pub use permissions::Permissions;
 pub use provider_client::public_authorities;
 pub use refresh::keep_current;
+pub use sessions::session_id;
+pub use sign_on::{check_provider, watch_provider};
 
 use crate::config::{ClientAuthentication, NodeConfig};
 use crate::env::Env;
@@ -42,9 +51,11 @@ use login::Logins;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use sign_on::SignOn;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_core::access::authorize::{Client, Operations, Rules};
+use strandline_core::access::roles::RoleIndex;
 use strandline_limits::Bottlenecks;
 use strandline_metadata::{AclOperation, Command, ResourceType};
 
@@ -63,9 +74,10 @@ pub struct Access {
     audit: Audit,
     logins: Logins,
     keys: Keys,
+    sign_on: SignOn,
 }
 
-/// The ACLs, indexed for fast decisions.
+/// The ACLs and roles, indexed for fast decisions.
 #[derive(Clone, Debug, Default)]
 struct RuleIndex {
     /// `Image::access_changed_at` of the image that they come from. `None` before the first one.
@@ -97,6 +109,7 @@ impl Access {
             audit: Audit::new(config.audit_log),
             logins: Logins::new(&mut rng, bottlenecks.clone()),
             keys: Keys::default(),
+            sign_on: SignOn::default(),
             rng: Mutex::new(rng),
         }
     }
@@ -133,7 +146,9 @@ impl Access {
     /// The operations that a client may perform on a resource.
     pub fn operations(&self, who: &Identity, resource: Resource<'_>) -> Operations {
         self.limited(who).fold(Operations::ALL, |all, one| {
-            all.intersection(self.rules().allowed(one, resource.kind(), resource.name()))
+            all.intersection(
+                self.decide(one, |rules, client| rules.allowed(client, resource.kind(), resource.name())),
+            )
         })
     }
 
@@ -146,14 +161,18 @@ impl Access {
         writers_register: bool,
     ) -> Operations {
         self.limited(who).fold(Operations::ALL, |all, one| {
-            all.intersection(self.rules().allowed_on_subject(one, subject, topic, writers_register))
+            all.intersection(self.decide(one, |rules, client| {
+                rules.allowed_on_subject(client, subject, topic, writers_register)
+            }))
         })
     }
 
     /// Whether a client may write to at least one topic, existing or not. Then it may use an idempotent
     /// producer (KIP-679).
     pub fn allows_any_topic(&self, who: &Identity, operation: AclOperation) -> bool {
-        self.limited(who).all(|one| self.rules().allowed_on_any(one, ResourceType::Topic, operation))
+        self.limited(who).all(|one| {
+            self.decide(one, |rules, client| rules.allowed_on_any(client, ResourceType::Topic, operation))
+        })
     }
 
     /// The error for a missing permission. It names the gateway if the user for whom it acts has the permission.
@@ -163,13 +182,22 @@ impl Access {
         let lacking = if is_forwarded { who } else { who.sender() };
         let principal = lacking.principal.clone();
         let name = resource.name().into();
-        ServeError::Denied { principal, operation, resource: resource.kind(), name, is_forwarded }
+        let roles = self.roles_of(lacking).into();
+        ServeError::Denied { principal, roles, operation, resource: resource.kind(), name, is_forwarded }
     }
 
     /// The user and its gateway, as far as rules apply to them.
-    fn limited<'a>(&'a self, who: &'a Identity) -> impl Iterator<Item = Client<'a>> {
+    fn limited<'a>(&'a self, who: &'a Identity) -> impl Iterator<Item = &'a Identity> {
         let gateway = who.gateway.as_ref().map(|gateway| &gateway.identity);
-        std::iter::once(who).chain(gateway).filter(move |one| !self.may_do_everything(one)).map(client)
+        std::iter::once(who).chain(gateway).filter(move |one| !self.may_do_everything(one))
+    }
+
+    /// Asks the current rules about one client, with the roles that its groups have in them.
+    fn decide<T>(&self, who: &Identity, ask: impl FnOnce(&Rules, Client<'_>) -> T) -> T {
+        let rules = self.rules();
+        let group_roles = who.provider_groups.roles_in(&rules);
+        let group_roles = group_roles.as_deref().unwrap_or_default();
+        ask(&rules, Client { principal: &who.principal, host: &who.host, group_roles })
     }
 
     fn may_do_everything(&self, who: &Identity) -> bool {
@@ -212,7 +240,9 @@ impl Access {
         let image = self.metadata.image();
         let mut rule_index = self.rule_index.lock();
         if rule_index.changed_at.is_none_or(|at| at < image.access_changed_at) {
-            let rules = Arc::new(Rules::new(image.acls.iter(), self.config.allow_everyone_if_no_acl_found));
+            let roles = RoleIndex::new(image.roles.iter());
+            let rules =
+                Arc::new(Rules::new(image.acls.iter(), roles, self.config.allow_everyone_if_no_acl_found));
             *rule_index = RuleIndex { changed_at: Some(image.access_changed_at), rules };
         }
         rule_index.rules.clone()
@@ -233,8 +263,4 @@ impl Access {
         rand::Rng::fill_bytes(&mut *self.rng.lock(), &mut bytes);
         bytes
     }
-}
-
-fn client(who: &Identity) -> Client<'_> {
-    Client { principal: &who.principal, host: &who.host }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use super::login::cluster_secret;
-use super::{Access, Identity, LoginError, Secret};
+use super::{Access, Identity, LoginError, ProviderGroups, Secret};
 use aws_lc_rs::hmac;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
@@ -17,7 +17,7 @@ use strandline_record::BrokerId;
 /// Longest token, in bytes.
 const MAX_TOKEN_BYTES: usize = 16 << 10;
 /// Accepted difference between the clocks of the identity provider and this node, as in Kafka.
-const CLOCK_SKEW_MS: i64 = 30_000;
+pub(super) const CLOCK_SKEW_MS: i64 = 30_000;
 /// Validity of a node's token.
 const NODE_TOKEN_MS: i64 = 600_000;
 const NODE_TOKEN: &str = "node.";
@@ -58,7 +58,7 @@ impl Claims {
     }
 }
 
-fn is_asymmetric(algorithm: Algorithm) -> bool {
+pub(super) fn is_asymmetric(algorithm: Algorithm) -> bool {
     !matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)
 }
 
@@ -67,7 +67,7 @@ fn wrong(why: impl Into<String>) -> LoginError {
 }
 
 /// Converts seconds since 1970 from a token, which may be any number.
-fn milliseconds(seconds: f64) -> i64 {
+pub(super) fn milliseconds(seconds: f64) -> i64 {
     (seconds * 1000.0) as i64
 }
 
@@ -84,6 +84,10 @@ impl Access {
         let text = token.expose();
         if text.len() > MAX_TOKEN_BYTES {
             return Err(wrong(format!("the token has more than {MAX_TOKEN_BYTES} bytes")));
+        }
+        if let Some(id) = super::session_id(text) {
+            // Boxed, so that other logins do not carry this future.
+            return Box::pin(self.verify_session(id, host)).await;
         }
         match text.starts_with(NODE_TOKEN) {
             true => self.verify_node_token(text, host),
@@ -158,7 +162,9 @@ impl Access {
             return Err(wrong(format!("the token becomes valid in {seconds} s by this node's clock")));
         }
         let until = expires_at_ms.saturating_add(CLOCK_SKEW_MS);
-        Ok(Identity { expires_at_ms: Some(until), ..Identity::user(&user, host) })
+        let provider_groups =
+            ProviderGroups::from_claims(&claims.claims, &config.sasl_oauthbearer_groups_claim_name);
+        Ok(Identity { expires_at_ms: Some(until), provider_groups, ..Identity::user(&user, host) })
     }
 }
 

@@ -245,6 +245,23 @@ node_config! {
         /// Claim of a token that names its user, such as `preferred_username` or `azp`. Users of the identity
         /// provider must not be able to choose its value.
         sasl_oauthbearer_sub_claim_name: String = "sub".to_owned(), "sasl.oauthbearer.sub.claim.name", "preferred_username" same_everywhere;
+        /// Claims of a token that name its user's groups, which roles may name. Each is a name, or a JSON pointer that
+        /// begins with `/`. Its value is a string or a list of strings. Up to 1,024 groups of 256 bytes count, and 16 KiB
+        /// in all. Users of the identity provider must not be able to choose these values.
+        sasl_oauthbearer_groups_claim_name: Vec<String> = vec!["groups".to_owned()], "sasl.oauthbearer.groups.claim.name", "groups,/realm_access/roles" same_everywhere;
+        /// Issuer of the OpenID Connect provider for single sign-on. It needs the next three keys and
+        /// `authorizer.enable`. Without it, sessions are refused.
+        oidc_issuer: Option<String> = None, "oidc.issuer", "https://login.example/realms/corp" same_everywhere;
+        /// Id of the client that is registered at that provider.
+        oidc_client_id: Option<String> = None, "oidc.client.id", "strandline" same_everywhere;
+        /// File with that client's secret. Each login reads it.
+        oidc_client_secret_file: Option<String> = None, "oidc.client.secret.file", "/etc/strandline/oidc.secret";
+        /// The dashboard's public address, followed by `/login/callback`. Register exactly this URL at the provider.
+        oidc_redirect_url: Option<String> = None, "oidc.redirect.url", "https://events.example/login/callback" same_everywhere;
+        /// Scopes that a login asks for, separated by spaces.
+        oidc_scopes: String = "openid email profile".to_owned(), "oidc.scopes", "openid email profile groups" same_everywhere;
+        /// Time after which a session of single sign-on ends. Until then it keeps the groups of its login.
+        oidc_session_max: Duration = ms(8 * 3_600_000), "oidc.session.max.ms", "1h" [1000] same_everywhere;
         /// Rules that turn the subject of a certificate into a user name, as in Kafka. `DEFAULT` is the whole
         /// subject. The rule in the example takes the common name, also one with a comma.
         ssl_principal_mapping_rules: MappingRules = MappingRules::default(), "ssl.principal.mapping.rules", r"RULE:^CN=((?:[^,+\\]|\\.)+).*$/$1/,DEFAULT" same_everywhere;

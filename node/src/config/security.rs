@@ -46,6 +46,21 @@ words! {
     TopicRights, "write, read or none" { "write" => Write, "read" => Read, "none" => None };
 }
 
+impl ConfigValue for Vec<String> {
+    fn kind(_: Unit) -> &'static str {
+        "list of names"
+    }
+    fn allowed(_: Unit) -> &'static str {
+        "a name, or a comma-separated list; empty for none"
+    }
+    fn parse(text: &str, _: Unit) -> Result<Self, String> {
+        Ok(list(text).map(str::to_owned).collect())
+    }
+    fn render(&self, _: Unit) -> String {
+        self.join(",")
+    }
+}
+
 impl ConfigValue for Principals {
     fn kind(_: Unit) -> &'static str {
         "list of principals"

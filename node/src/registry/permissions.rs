@@ -136,6 +136,7 @@ impl Call<'_> {
             false => Err(ServeError::Denied {
                 is_forwarded: who.gateway.is_some(),
                 principal,
+                roles: self.registry.access.roles_of(who).into(),
                 operation,
                 resource: resource.kind(),
                 name: resource.name().into(),

@@ -10,12 +10,12 @@ use crate::controller::settings::{self, SettingsChange};
 use crate::controller::switching;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::access::MAX_ACCESS_CHANGES;
 use strandline_metadata::quotas::{self, QuotaEntity, QuotaName};
 use strandline_metadata::version::ACCESS_CONTROL_SINCE;
-use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
+use strandline_metadata::{Acl, AclOperation, AclPermission, Command, Image, MetadataVersion, Rejection};
 
 /// The permission to elect leaders and to reassign replicas.
 pub const MOVE_PARTITIONS: AclOperation = AclOperation::Alter;
@@ -99,6 +99,19 @@ impl Caller {
             tracing::debug!(%error, "this node may not show the change that it has just made yet");
         }
         Ok(())
+    }
+
+    /// Returns the rules that go with a user or a role: those that allow it something.
+    pub fn removable_rules(&self, image: &Image, principal: &str) -> Vec<Acl> {
+        let goes = |acl: &&Acl| *acl.principal == *principal && acl.permission == AclPermission::Allow;
+        let mut rules: Vec<Acl> = image.acls.iter().filter(goes).cloned().collect();
+        if self.context().config.allow_everyone_if_no_acl_found {
+            // A resource that loses its last rule is open to everybody.
+            let resource = |acl: &Acl| (acl.resource, acl.pattern, acl.name.clone());
+            let protected: BTreeSet<_> = image.acls.iter().filter(|acl| !goes(acl)).map(resource).collect();
+            rules.retain(|acl| protected.contains(&resource(acl)));
+        }
+        rules
     }
 
     pub async fn remove_rules(&self, rules: &[Acl]) -> Result<(), ServeError> {

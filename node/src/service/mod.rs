@@ -40,6 +40,7 @@ mod overdraft;
 mod own_permissions;
 mod preview;
 mod records;
+pub mod roles;
 pub mod share_admin;
 mod shares;
 mod topics;

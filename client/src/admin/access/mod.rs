@@ -2,12 +2,16 @@
 
 mod callers;
 mod own;
+mod roles;
 mod rules;
+mod sign_on;
 mod subjects;
 
 pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
 pub use own::{HiddenKinds, Permission};
+pub use roles::Role;
 pub use rules::{AccessFilter, AccessRule};
+pub use sign_on::{LoginOutcome, LoginRefusal, LoginStart, Session, SignOnAttempt};
 pub use subjects::{SubjectRule, SubjectRuleFilter};
 
 use crate::admin::Admin;
@@ -165,7 +169,7 @@ pub struct AclRule {
     pub name: String,
     /// The rule applies to all names that begin with `name`.
     pub prefixed: bool,
-    /// `User:NAME`; `User:*` stands for everybody.
+    /// `User:NAME` or `Role:NAME`; `User:*` stands for everybody.
     pub principal: String,
     /// IP address of the client; `*` stands for every one.
     pub host: String,
@@ -180,6 +184,11 @@ impl AclRule {
     /// prefix: `orders.*` stands for all names that begin with `orders.`.
     pub fn allow(user: &str, operation: AclOperation, resource: AclResource, name: &str) -> Self {
         Self::of(AccessRule::allow(user, operation, resource.into(), name)).expect("it has the same resource")
+    }
+
+    /// Like [`AclRule::allow`], for the members of a [`Role`].
+    pub fn allow_role(role: &str, operation: AclOperation, resource: AclResource, name: &str) -> Self {
+        AclRule { principal: roles::principal_of(role), ..Self::allow("", operation, resource, name) }
     }
 
     /// Creates a rule for the cluster as a whole.
@@ -209,7 +218,7 @@ pub struct AclFilter {
     pub name: Option<String>,
     /// How to compare `name`.
     pub matching: NameMatching,
-    /// `User:NAME`.
+    /// `User:NAME` or `Role:NAME`.
     pub principal: Option<String>,
     /// Host of the rule.
     pub host: Option<String>,
@@ -262,10 +271,23 @@ pub struct WhoAmI {
     pub rules_apply: bool,
     /// Whether this node applies the permissions of a gateway's callers, and no node of the cluster can ignore them.
     pub decides_for_callers: bool,
+    /// The roles of this client, ordered by name.
+    pub roles: Vec<String>,
+    /// The groups that the identity provider names for this client, and that a role names too.
+    pub provider_groups: Vec<String>,
+    /// The groups that the identity provider names for this client, and that no role names.
+    pub unmatched_groups: Vec<String>,
+    /// The person's e-mail address, after single sign-on.
+    pub email: Option<String>,
+    /// Why groups may be missing, such as a claim that the provider has left out of the token.
+    pub groups_problem: Option<String>,
+    /// The cluster's `oidc.redirect.url`, if it offers single sign-on.
+    pub sign_on_url: Option<String>,
 }
 
 impl WhoAmI {
     fn parse(wire: v1::WhoAmIResponse) -> Self {
+        let membership = wire.membership.unwrap_or_default();
         WhoAmI {
             principal: wire.principal,
             host: wire.host,
@@ -273,8 +295,19 @@ impl WhoAmI {
             login_required: wire.login_required,
             rules_apply: wire.rules_apply,
             decides_for_callers: wire.decides_for_callers,
+            roles: membership.roles,
+            provider_groups: membership.matched_groups,
+            unmatched_groups: membership.unmatched_groups,
+            email: unless_empty(membership.email),
+            groups_problem: unless_empty(membership.groups_problem),
+            sign_on_url: unless_empty(wire.sign_on_url),
         }
     }
+}
+
+/// Reads a text that is empty on the wire if it is absent.
+fn unless_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// A user of the cluster.
@@ -365,8 +398,8 @@ impl Admin {
         .map(drop)
     }
 
-    /// Removes a user and, unless `keep_rules` is set, the access rules that allow this user something. Rules that
-    /// deny stay, because a certificate or token of this name may still be valid. With
+    /// Removes a user and, unless `keep_rules` is set, its membership in roles and the access rules that allow this user
+    /// something. Rules that deny stay, because a certificate or token of this name may still be valid. With
     /// `allow.everyone.if.no.acl.found`, so do the last rules of a resource. The user's connections end at their next
     /// request. Returns the number of removed rules.
     ///

@@ -1,6 +1,6 @@
 //! Access rules for all kinds of resources. The types can grow; `AclRule` and `SubjectRule` are views of them.
 
-use super::{AclFilter, AclOperation, AclRule, CLUSTER_NAME, NameMatching, ResourceType};
+use super::{AclFilter, AclOperation, AclRule, CLUSTER_NAME, NameMatching, ResourceType, roles};
 use crate::admin::Admin;
 use crate::call::Effect;
 use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
@@ -16,7 +16,7 @@ pub struct AccessRule {
     pub name: String,
     /// The rule applies to all names that begin with `name`.
     pub prefixed: bool,
-    /// `User:NAME`; `User:*` stands for everybody.
+    /// `User:NAME` or `Role:NAME`; `User:*` stands for everybody.
     pub principal: String,
     /// IP address of the client; `*` stands for every one.
     pub host: String,
@@ -40,6 +40,22 @@ impl AccessRule {
             operation,
             allow: true,
         }
+    }
+
+    /// Like [`AccessRule::allow`], for the members of a [`Role`](crate::Role). No rule can deny something to a role.
+    pub fn allow_role(role: &str, operation: AclOperation, resource: ResourceType, name: &str) -> Self {
+        Self::allow("", operation, resource, name).for_role(role)
+    }
+
+    /// Returns the same rule for the members of a [`Role`](crate::Role), in place of its user.
+    #[must_use]
+    pub fn for_role(self, role: &str) -> Self {
+        AccessRule { principal: roles::principal_of(role), ..self }
+    }
+
+    /// Returns the name of the rule's role, or `None` if the rule is for users.
+    pub fn role(&self) -> Option<&str> {
+        self.principal.strip_prefix("Role:")
     }
 
     /// Creates a rule for the cluster as a whole.
@@ -90,7 +106,7 @@ pub struct AccessFilter {
     pub name: Option<String>,
     /// How to compare `name`.
     pub matching: NameMatching,
-    /// `User:NAME`.
+    /// `User:NAME` or `Role:NAME`.
     pub principal: Option<String>,
     /// Host of the rule.
     pub host: Option<String>,
@@ -101,6 +117,12 @@ pub struct AccessFilter {
 }
 
 impl AccessFilter {
+    /// Returns the same filter for the rules of a [`Role`](crate::Role).
+    #[must_use]
+    pub fn for_role(self, role: &str) -> Self {
+        AccessFilter { principal: Some(roles::principal_of(role)), ..self }
+    }
+
     pub(super) fn of(filter: &AclFilter) -> Self {
         let AclFilter { resource, name, matching, principal, host, operation, allow } = filter.clone();
         AccessFilter { resource: resource.map(Into::into), name, matching, principal, host, operation, allow }
@@ -168,7 +190,8 @@ impl Admin {
     /// Adds access rules. Rules that exist already have no effect.
     ///
     /// # Errors
-    /// `REJECTED` for a subject if the cluster has no schema registry yet.
+    /// `REJECTED` for a subject if the cluster has no schema registry yet. Likewise for a role before metadata version
+    /// 15, and for a rule that denies something to a role.
     pub async fn add_access_rules(&self, rules: &[AccessRule]) -> Result<()> {
         let response = self.access("add ACLs".to_owned(), Effect::Idempotent, |mut wire| {
             wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(AccessRule::wire).collect() })

@@ -12,7 +12,7 @@ pub struct SubjectRule {
     pub name: String,
     /// The rule applies to all names that begin with `name`.
     pub prefixed: bool,
-    /// `User:NAME`; `User:*` stands for everybody.
+    /// `User:NAME` or `Role:NAME`; `User:*` stands for everybody.
     pub principal: String,
     /// IP address of the client; `*` stands for every one.
     pub host: String,
@@ -53,7 +53,7 @@ pub struct SubjectRuleFilter {
     pub name: Option<String>,
     /// How to compare `name`.
     pub matching: NameMatching,
-    /// `User:NAME`.
+    /// `User:NAME` or `Role:NAME`.
     pub principal: Option<String>,
     /// Host of the rule.
     pub host: Option<String>,

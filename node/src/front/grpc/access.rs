@@ -3,20 +3,21 @@
 use super::login::{self, Login, split};
 use super::produce::MAX_THROTTLE;
 use super::response::Respond;
+use super::roles;
 use super::{RpcResult, convert};
 use crate::access::quota::{self, Traffic};
-use crate::access::{Identity, Protocol, RequestDetails, Resource};
+use crate::access::{Identity, Protocol, RequestDetails, Resource, Secret};
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::service::cluster::check_version;
+use crate::service::roles::{check_role_of_rule, leaving_roles};
 use crate::service::{Caller, Service};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
 use strandline_limits::{AffectedClients, Bottleneck, ClientName, Owner};
 use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
-use strandline_metadata::version::{CALLER_PERMISSIONS_SINCE, SCHEMA_REGISTRY_SINCE};
+use strandline_metadata::version::{CALLER_PERMISSIONS_SINCE, SCHEMA_REGISTRY_SINCE, SESSIONS_SINCE};
 use strandline_metadata::{
     Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, PatternType,
     Rejection, ResourceType, ScramCredential as Credential, ScramMechanism as Mechanism,
@@ -58,6 +59,12 @@ impl AccessFront {
         self.service.context()
     }
 
+    /// Refuses a login in a cluster that cannot store its session.
+    fn check_sessions(&self) -> Result<(), ServeError> {
+        self.service.ready()?;
+        check_version(&self.context().image(), "the sessions of single sign-on", SESSIONS_SINCE)
+    }
+
     async fn describe_caller(
         &self,
         caller: &Caller,
@@ -73,6 +80,8 @@ impl AccessFront {
             login_required: self.service.listener.login_required,
             rules_apply,
             decides_for_callers: rules_apply && context.image().metadata_version >= CALLER_PERMISSIONS_SINCE,
+            membership: context.access.membership(identity),
+            sign_on_url: context.config.oidc_redirect_url.clone().unwrap_or_default(),
             ..WhoAmIResponse::default()
         };
         if request.questions.is_empty() && !request.find_hidden {
@@ -139,25 +148,17 @@ impl AccessFront {
         caller.alter_access(Command::AlterCredentials { changes: changes.collect() }).await
     }
 
-    /// Removes a user and the rules that allow it something. Returns how many these were. Rules that deny stay: a
-    /// certificate or token of the same name may still be valid.
+    /// Removes a user, its membership in roles and the rules that allow it something. Returns the number of those rules.
+    /// Rules that deny stay: a certificate or token of the same name may still be valid.
     async fn remove_user(&self, caller: &Caller, name: &str, keep_rules: bool) -> Result<u32, ServeError> {
         let image = caller.access_image().await?;
         let principal = format!("User:{name}");
-        let goes = |acl: &&Acl| *acl.principal == *principal && acl.permission == Permission::Allow;
-        let mut rules: Vec<Acl> = match keep_rules {
-            true => Vec::new(),
-            false => image.acls.iter().filter(goes).cloned().collect(),
-        };
-        let has_rules = !rules.is_empty();
-        if self.context().config.allow_everyone_if_no_acl_found {
-            // A resource that loses its last rule is open to everybody.
-            let resource = |acl: &Acl| (acl.resource, acl.pattern, acl.name.clone());
-            let protected: BTreeSet<_> = image.acls.iter().filter(|acl| !goes(acl)).map(resource).collect();
-            rules.retain(|acl| protected.contains(&resource(acl)));
-        }
+        let is_allowing = |acl: &Acl| *acl.principal == *principal && acl.permission == Permission::Allow;
+        let has_rules = !keep_rules && image.acls.iter().any(is_allowing);
+        let rules = if keep_rules { Vec::new() } else { caller.removable_rules(&image, &principal) };
+        let memberships = if keep_rules { Vec::new() } else { leaving_roles(&image, name) };
         let user = image.users.get_key_value(name).filter(|(name, _)| !is_reserved(name));
-        if user.is_none() && !has_rules {
+        if user.is_none() && !has_rules && memberships.is_empty() {
             return Err(rejected(format!("there is no user {name}; `strandline user list` shows all")));
         }
         if let Some((user, credentials)) = user {
@@ -169,11 +170,17 @@ impl AccessFront {
             caller.alter_access(Command::AlterCredentials { changes: changes.collect() }).await?;
         }
         let removed = rules.len() as u32;
-        match caller.remove_rules(&rules).await {
+        let revocation = async {
+            if !memberships.is_empty() {
+                caller.alter_access(Command::AlterRoles { changes: memberships }).await?;
+            }
+            caller.remove_rules(&rules).await
+        };
+        match revocation.await {
             Ok(()) => Ok(removed),
             Err(error) if user.is_none() => Err(error),
             Err(error) => Err(ServeError::ProposalUnknown(format!(
-                "{name} can no longer authenticate, but the ACLs may still be there: {error}; run the command again"
+                "{name} can no longer authenticate, but the ACLs and roles may still name it: {error}; run the command again"
             ))),
         }
     }
@@ -191,6 +198,7 @@ impl AccessFront {
         if add.iter().any(|acl| acl.resource == ResourceType::Subject) {
             check_version(&image, "rules for subjects", SCHEMA_REGISTRY_SINCE)?;
         }
+        add.iter().try_for_each(|acl| check_role_of_rule(&image, acl))?;
         caller.alter_access(Command::AlterAcls { add, remove: Vec::new() }).await
     }
 
@@ -210,7 +218,8 @@ impl AccessFront {
         if request.login_required && !access.has_logins() || request.rules_apply && !access.rules_apply() {
             return Ok(CheckAccessResponse { undecided: Some(true), ..Default::default() });
         }
-        let version = self.context().image().access_changed_at;
+        let image = self.context().image();
+        let version = image.access_changed_at.max(image.session_ends.latest());
         let undecided = Some(false);
         let identity = match gateway_caller(
             &self.service,
@@ -259,6 +268,7 @@ impl AccessFront {
             allowed: allowed.collect(),
             principal: identity.principal.to_string(),
             expires_at_ms: identity.expires_at_ms.unwrap_or(0),
+            membership: access.membership(&identity),
             version,
             undecided,
         })
@@ -341,6 +351,56 @@ impl Access for AccessFront {
         let (caller, request) = split(request);
         let removed = self.remove_user(&caller, &request.name, request.keep_rules).await;
         self.respond(removed.map(|rules_removed| DeleteUserResponse { error: None, rules_removed }))
+    }
+
+    async fn list_roles(&self, request: Request<ListRolesRequest>) -> RpcResult<ListRolesResponse> {
+        let after = request.into_inner().after;
+        self.respond(self.service.newest_image().await.map(|image| roles::page(&image, &after)))
+    }
+
+    async fn alter_role(&self, request: Request<AlterRoleRequest>) -> RpcResult<AdminResponse> {
+        let (caller, request) = split(request);
+        let altered = async { caller.alter_role(roles::change(request)?).await };
+        self.done(altered.await)
+    }
+
+    async fn delete_role(&self, request: Request<DeleteRoleRequest>) -> RpcResult<DeleteRoleResponse> {
+        let (caller, request) = split(request);
+        let removed = caller.delete_role(&request.name, request.keep_rules).await;
+        self.respond(removed.map(|rules_removed| DeleteRoleResponse { error: None, rules_removed }))
+    }
+
+    async fn begin_login(&self, request: Request<BeginLoginRequest>) -> RpcResult<BeginLoginResponse> {
+        let (caller, request) = split(request);
+        let begun = async {
+            self.check_sessions()?;
+            self.context().access.begin_login(caller.identity(), request).await
+        };
+        self.respond(begun.await)
+    }
+
+    async fn finish_login(&self, request: Request<FinishLoginRequest>) -> RpcResult<FinishLoginResponse> {
+        let (caller, request) = split(request);
+        let finished = async {
+            self.check_sessions()?;
+            self.context().access.finish_login(caller.identity(), request).await
+        };
+        self.respond(finished.await)
+    }
+
+    async fn end_login(&self, request: Request<EndLoginRequest>) -> RpcResult<AdminResponse> {
+        let (caller, request) = split(request);
+        let token = Secret::new(request.token);
+        self.done(self.context().access.end_login(caller.identity(), &token).await)
+    }
+
+    async fn end_user_logins(
+        &self,
+        request: Request<EndUserLoginsRequest>,
+    ) -> RpcResult<EndUserLoginsResponse> {
+        let (caller, request) = split(request);
+        let ended = self.context().access.end_logins_of(caller.identity(), &request.name).await;
+        self.respond(ended.map(|sessions_ended| EndUserLoginsResponse { error: None, sessions_ended }))
     }
 
     async fn list_acls(&self, request: Request<ListAclsRequest>) -> RpcResult<ListAclsResponse> {

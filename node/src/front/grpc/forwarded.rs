@@ -1,7 +1,8 @@
 //! Calls that a gateway makes for a user.
 //!
-//! The gateway names the user's principal, which it has learned from `CheckAccess`. It sends no credentials: the call may
-//! do only what both the user and the gateway may do, so a false name gains nothing. The audit log has both names.
+//! The gateway names the user's principal and groups, which it has learned from `CheckAccess`. It sends no credentials:
+//! the call may do only what both the user and the gateway may do, so a false name gains nothing. The audit log has both
+//! names.
 //!
 //! Because the calls carry no credentials of the user, no token is verified again for each of them, and an HTTP
 //! consumer outlasts the token with which it joined. A handler cannot reach further than its caller, whatever the data
@@ -17,7 +18,7 @@
 //! | ingested events | A tenant has no permission on the pipeline's topics |
 //! | lists and new topics, below metadata version 13 or beside a node without ACLs | Such a node may ignore the caller |
 
-use crate::access::{Gateway, Identity, Protocol, Resource};
+use crate::access::{Gateway, Identity, Protocol, ProviderGroups, Resource};
 use crate::error::ServeError;
 use crate::service::Caller;
 use base64::Engine;
@@ -49,6 +50,7 @@ pub fn user(gateway: &Caller, headers: &HeaderMap) -> Result<Option<Identity>, S
     Ok(Some(Identity {
         principal: named.principal.into(),
         gateway: Some(Arc::new(gateway)),
+        provider_groups: ProviderGroups::new(named.provider_groups, None),
         ..Identity::anonymous(&named.host).with_protocol(Protocol::Http)
     }))
 }

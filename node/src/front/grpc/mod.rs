@@ -17,6 +17,7 @@ mod queues;
 mod registry;
 mod response;
 mod restore;
+mod roles;
 mod rules;
 mod shape;
 mod stream_permissions;

@@ -8,12 +8,14 @@
 use crate::service::cluster::{
     ALTER_ACCESS, ALTER_SETTINGS, LIST_MOVES, MOVE_PARTITIONS, READ_ACCESS, READ_SETTINGS,
 };
-use Requirement::{Cluster, Login};
+use Requirement::{Cluster, Login, Open};
 use strandline_metadata::AclOperation::{self, Alter, ClusterAction, Describe};
 
 /// The permission that a client needs before its request is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
+    /// Any client, also one without a login. The method limits its own rate.
+    Open,
     /// Any client that the cluster admits.
     Login,
     /// The operation on the cluster.
@@ -94,6 +96,13 @@ const TABLE: &[(&str, &[(&str, Requirement)])] = &[
             ("ExportUsers", Cluster(ALTER_ACCESS)),
             ("PutUser", Cluster(ALTER_ACCESS)),
             ("DeleteUser", Cluster(ALTER_ACCESS)),
+            ("ListRoles", Cluster(READ_ACCESS)),
+            ("AlterRole", Cluster(ALTER_ACCESS)),
+            ("DeleteRole", Cluster(ALTER_ACCESS)),
+            ("BeginLogin", Open),
+            ("FinishLogin", Open),
+            ("EndLogin", Open),
+            ("EndUserLogins", Cluster(ALTER_ACCESS)),
             ("ListAcls", Cluster(READ_ACCESS)),
             ("AddAcls", Cluster(ALTER_ACCESS)),
             ("RemoveAcls", Cluster(ALTER_ACCESS)),

@@ -18,6 +18,7 @@ use crate::access::{
 use crate::context::Context;
 use crate::service::Service;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError::{
     IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism,
 };
@@ -30,12 +31,16 @@ use std::time::Duration;
 use strandline_core::access::SaslMechanism;
 use strandline_core::access::scram::{Exchange, FirstMessage, ScramError};
 use strandline_metadata::ScramMechanism;
+use strandline_metadata::sessions::SessionId;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Time for a login, from the connection on.
 const LOGIN: Duration = Duration::from_secs(30);
 /// Longest message of a login, in bytes.
 const MAX_MESSAGE: usize = 32 << 10;
+/// Why a connection ends with its session.
+const SESSION_ENDED: Refusal = Refusal::LoginEnded("its session has ended, or its person has no role");
 
 /// The client of a connection, and its login.
 pub struct Login {
@@ -54,8 +59,10 @@ pub struct Login {
     mechanism: Option<SaslMechanism>,
     /// The password of the login, which must still be that of the user.
     matched: Option<MatchedCredential>,
-    /// [`Access::changes`](crate::access::Access::changes) when that was last checked.
+    /// [`Access::changes_for`](crate::access::Access::changes_for) when the password or the session was last checked.
     checked_at: Option<u64>,
+    /// Tells [`Login::watch_session`] the session of each login.
+    session: Option<watch::Sender<Option<SessionId>>>,
     failed: bool,
     /// Held until the client has logged in.
     unauthenticated: Option<UnauthenticatedConnection>,
@@ -136,6 +143,7 @@ impl Login {
             mechanism: None,
             matched: None,
             checked_at: None,
+            session: None,
             failed: false,
             unauthenticated,
         };
@@ -187,16 +195,47 @@ impl Login {
                 "the client did not renew it in time (connections.max.reauth.ms, KIP-368)",
             ));
         }
-        let changes = self.context.access.changes(&self.context.image());
-        if let Some(matched) = &self.matched
-            && self.checked_at != Some(changes)
-        {
-            if !self.context.access.is_current(self.permissions.identity().user_name(), matched) {
-                return Err(Refusal::LoginEnded("the user was removed or has a new password"));
-            }
-            self.checked_at = Some(changes);
+        let access = &self.context.access;
+        let who = self.permissions.identity();
+        let changes = access.changes_for(who, &self.context.image());
+        if self.checked_at == Some(changes) {
+            return Ok(());
         }
+        if self.matched.as_ref().is_some_and(|matched| !access.is_current(who.user_name(), matched)) {
+            return Err(Refusal::LoginEnded("the user was removed or has a new password"));
+        }
+        if who.session.is_some_and(|id| access.session_identity(id, &who.host).is_err()) {
+            return Err(SESSION_ENDED);
+        }
+        self.checked_at = Some(changes);
         Ok(())
+    }
+
+    /// Returns a future that completes when the session of the present login ends, so that a long poll does not outlast
+    /// it.
+    pub fn watch_session(&mut self) -> BoxFuture<'static, Refusal> {
+        let access = self.context.access.clone();
+        if !access.has_sign_on() {
+            return Box::pin(std::future::pending());
+        }
+        let (sender, mut session) = watch::channel(None);
+        self.session = Some(sender);
+        Box::pin(async move {
+            loop {
+                let present = *session.borrow_and_update();
+                let ended = async {
+                    match present {
+                        Some(id) => access.session_ended(id).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    Ok(()) = session.changed() => {}
+                    () = ended => return SESSION_ENDED,
+                }
+            }
+        })
     }
 
     /// Handles SaslHandshake and SaslAuthenticate.
@@ -307,8 +346,14 @@ impl Login {
         let identity = identity.with_protocol(Protocol::Kafka);
         self.context.access.logged_in(&identity);
         (self.matched, self.checked_at) = (matched, None);
-        // Decisions for the same user stay valid.
-        if before.principal != identity.principal {
+        if let Some(session) = &self.session {
+            session.send_replace(identity.session);
+        }
+        // Decisions for the same user with the same groups and session stay valid.
+        if before.principal != identity.principal
+            || before.provider_groups != identity.provider_groups
+            || before.session != identity.session
+        {
             self.permissions = Permissions::new(identity);
         }
         self.mechanism = Some(mechanism);

@@ -1,9 +1,9 @@
-//! Copies and compares access rules and quotas, and the users of another Strandline cluster.
+//! Copies and compares access rules and quotas, and the users and roles of another Strandline cluster.
 //!
 //! An item and its note change in one Raft entry, so there is no copy that the link would not remove again. The notes of
 //! both clusters of a mirror count: they tell a former primary which of its items the other one has taken over.
 
-use super::peer::ClusterState;
+use super::peer::{ClusterState, RoleName};
 use super::walk::{DifferingNames, Walk, WalkMode};
 use super::{Failure, describe, some_of};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,8 @@ use strandline_metadata::access::UserCredentials;
 use strandline_metadata::inventory::StateKind;
 use strandline_metadata::links::{LinkChange, LinkKind, LinkNote};
 use strandline_metadata::quotas::{self, QuotaEntity, QuotaName, QuotaValues};
+use strandline_metadata::roles::{RoleChange, RoleEdit, RoleMembers};
+use strandline_metadata::version::ROLES_SINCE;
 use strandline_metadata::{Acl, CredentialChange, ScramMechanism};
 
 /// Most items in one command.
@@ -25,7 +27,7 @@ trait Item: Ord + Clone {
     const KIND: StateKind;
 
     fn note(self) -> LinkNote;
-    fn of_note(note: &LinkNote) -> Option<&Self>;
+    fn of_note(note: &LinkNote) -> Option<Self>;
     fn name(&self) -> String;
     fn all(side: &ClusterState) -> &BTreeMap<Self, Self::Value>;
     /// Returns the changes that set (`Some`) and remove items.
@@ -38,6 +40,10 @@ pub(super) async fn visit_rules(walk: &Walk<'_>) -> DifferingNames {
         let is_noted_remotely =
             |rule: &Acl| walk.remote.iter().any(|side| side.notes.contains(&rule.clone().note()));
         rules.retain(|rule, ()| is_copied(&round.image, &round.link, rule) || is_noted_remotely(rule));
+        if round.image.metadata_version < ROLES_SINCE {
+            // `visit_roles` reports them.
+            rules.retain(|rule, ()| rule.role().is_none());
+        }
         return reconcile(walk, &rules).await;
     }
     if !walk.follows() {
@@ -109,6 +115,31 @@ pub(super) async fn visit_users(walk: &Walk<'_>) -> DifferingNames {
     reconcile(walk, &users).await
 }
 
+pub(super) async fn visit_roles(walk: &Walk<'_>) -> DifferingNames {
+    let Some(roles) = of_primary::<RoleName>(walk) else { return Ok(Vec::new()) };
+    let can_store = walk.round.image.metadata_version >= ROLES_SINCE;
+    if walk.mode != WalkMode::Compare {
+        return if can_store { reconcile(walk, roles).await } else { Ok(Vec::new()) };
+    }
+    let copies = &walk.mirror().unwrap_or(&walk.local).roles;
+    if copies.is_empty() && !roles.is_empty() {
+        let names: Vec<String> = roles.keys().map(|role| format!("{:?}", role.name())).collect();
+        return Err(Failure::Lasting(format!(
+            "roles are not copied ({}); the mirror copies them and their ACLs only from metadata version \
+             {ROLES_SINCE} on, which `strandline cluster upgrade` sets",
+            some_of(&names)
+        )));
+    }
+    let mut differing = BTreeSet::from_iter(reconcile(walk, roles).await?);
+    // A role that the mirror had before keeps its own members, who get the permissions of the copied rules.
+    for (role, members) in roles {
+        if copies.get(role) != Some(members) {
+            differing.insert(format!("{:?}", role.name()));
+        }
+    }
+    Ok(Vec::from_iter(differing))
+}
+
 /// The items of a mirror's primary, if the walk has them and needs them.
 fn of_primary<'a, K: Item>(walk: &'a Walk<'_>) -> Option<&'a BTreeMap<K, K::Value>> {
     match walk.mirror() {
@@ -141,11 +172,9 @@ async fn reconcile<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> 
 fn plan<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> (Vec<String>, Vec<Vec<LinkChange>>) {
     let copy = walk.mirror().unwrap_or(&walk.local);
     let present = K::all(copy);
-    let mut noted: BTreeSet<K> = copy.notes.iter().filter_map(K::of_note).cloned().collect();
+    let mut noted: BTreeSet<K> = copy.notes.iter().filter_map(K::of_note).collect();
     let of_both = walk.remote.iter().chain([&walk.local]).flat_map(|side| &side.notes).filter_map(K::of_note);
-    noted.extend(
-        of_both.filter(|key| present.get(key).is_some_and(|own| wanted.get(key) != Some(own))).cloned(),
-    );
+    noted.extend(of_both.filter(|key| present.get(key).is_some_and(|own| wanted.get(key) != Some(own))));
     let changes = compare(
         wanted,
         |key| present.get(key).cloned(),
@@ -189,8 +218,8 @@ impl Item for Acl {
         LinkNote::Rule(self)
     }
 
-    fn of_note(note: &LinkNote) -> Option<&Self> {
-        if let LinkNote::Rule(rule) = note { Some(rule) } else { None }
+    fn of_note(note: &LinkNote) -> Option<Self> {
+        if let LinkNote::Rule(rule) = note { Some(rule.clone()) } else { None }
     }
 
     fn name(&self) -> String {
@@ -219,8 +248,8 @@ impl Item for QuotaEntity {
         LinkNote::Quota(self)
     }
 
-    fn of_note(note: &LinkNote) -> Option<&Self> {
-        if let LinkNote::Quota(entity) = note { Some(entity) } else { None }
+    fn of_note(note: &LinkNote) -> Option<Self> {
+        if let LinkNote::Quota(entity) = note { Some(entity.clone()) } else { None }
     }
 
     fn name(&self) -> String {
@@ -257,8 +286,8 @@ impl Item for Arc<str> {
         LinkNote::User(self)
     }
 
-    fn of_note(note: &LinkNote) -> Option<&Self> {
-        if let LinkNote::User(name) = note { Some(name) } else { None }
+    fn of_note(note: &LinkNote) -> Option<Self> {
+        if let LinkNote::User(name) = note { Some(name.clone()) } else { None }
     }
 
     fn name(&self) -> String {
@@ -278,5 +307,34 @@ impl Item for Arc<str> {
             })
         });
         vec![LinkChange::Users(changes.collect())]
+    }
+}
+
+impl Item for RoleName {
+    type Value = RoleMembers;
+    const KIND: StateKind = StateKind::Roles;
+
+    fn note(self) -> LinkNote {
+        LinkNote::AccessRole(self.0)
+    }
+
+    fn of_note(note: &LinkNote) -> Option<Self> {
+        if let LinkNote::AccessRole(name) = note { Some(RoleName(name.clone())) } else { None }
+    }
+
+    fn name(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn all(side: &ClusterState) -> &BTreeMap<Self, RoleMembers> {
+        &side.roles
+    }
+
+    fn changes(changes: Vec<(Self, Option<RoleMembers>)>) -> Vec<LinkChange> {
+        let changes = changes.into_iter().map(|(RoleName(role), members)| RoleChange {
+            role,
+            edit: members.map_or(RoleEdit::Delete, RoleEdit::Replace),
+        });
+        vec![LinkChange::AccessRoles(changes.collect())]
     }
 }

@@ -127,6 +127,9 @@ pub fn group_settings_of(result: &DescribeConfigsResult) -> Result<RemoteSetting
 #[derive(Debug, Default)]
 pub struct Rules {
     pub usable: BTreeSet<Acl>,
+    /// Rules that allow something to `Role:NAME`. Only a mirror copies them, with the roles: in Kafka, a plug-in defines
+    /// that principal, and a role of the same name here may have other members.
+    pub for_roles: BTreeSet<Acl>,
     /// Descriptions of the rules that this cluster cannot have, each with whether it denies.
     pub unusable: Vec<(String, bool)>,
     /// Those of them that deny an operation on a resource that can exist locally.
@@ -158,6 +161,9 @@ pub async fn rules(remote: &Remote) -> Result<Option<Rules>, RemoteError> {
         response.resources.iter().flat_map(|of| of.acls.iter().map(move |rule| (of, rule)))
     {
         match rule_of(resource, rule) {
+            Some(parsed) if is_usable(&parsed) && parsed.role().is_some() => {
+                rules.for_roles.insert(parsed);
+            }
             Some(parsed) if is_usable(&parsed) => drop(rules.usable.insert(parsed)),
             parsed => {
                 rules.denials.extend(parsed.filter(|parsed| {

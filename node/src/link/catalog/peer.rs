@@ -18,7 +18,9 @@ use strandline_metadata::access::{UserCredentials, is_reserved};
 use strandline_metadata::links::{LinkNote, LinkRole};
 use strandline_metadata::quotas::{QuotaEntity, QuotaValues};
 use strandline_metadata::registry::{Digest, SchemaKey, StoredSchema};
+use strandline_metadata::roles::RoleMembers;
 use strandline_metadata::share::{GroupConfigs, ShareCopy};
+use strandline_metadata::version::ROLES_SINCE;
 use strandline_metadata::{Acl, Image};
 use strandline_record::TopicPartition;
 
@@ -33,7 +35,7 @@ const PAGE_RANGES: usize = 10_000;
 
 #[derive(Serialize, Deserialize)]
 pub(in crate::link) enum PeerRequest {
-    /// The response is a [`ClusterState`]. Its users, rules and quotas are empty without `with_access`.
+    /// The response is a [`ClusterState`]. Its users, roles, rules and quotas are empty without `with_access`.
     Side { with_access: bool },
     /// The response has the registry, whose schemas have empty texts.
     Registry,
@@ -108,12 +110,29 @@ pub(super) struct ClusterState {
     pub rules: BTreeMap<Acl, ()>,
     pub quotas: BTreeMap<QuotaEntity, QuotaValues>,
     pub users: BTreeMap<Arc<str>, UserCredentials>,
+    #[serde(skip)]
+    pub roles: BTreeMap<RoleName, RoleMembers>,
+}
+
+/// The name of a role. A plain name is that of a user.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct RoleName(pub Arc<str>);
+
+/// The part of a [`ClusterState`] that concerns roles. It follows the rest in a response, unless it is empty. A release
+/// without roles ignores it there; among the other rules, one for a role would keep it from copying any.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct RoleState {
+    roles: BTreeMap<RoleName, RoleMembers>,
+    rules: BTreeMap<Acl, ()>,
+    notes: BTreeSet<LinkNote>,
 }
 
 impl ClusterState {
     pub fn of(image: &Image, link: &str, with_access: bool) -> Self {
         let is_shared = |note: &&LinkNote| match note {
-            LinkNote::Rule(_) | LinkNote::Quota(_) | LinkNote::User(_) => with_access,
+            LinkNote::Rule(_) | LinkNote::Quota(_) | LinkNote::User(_) | LinkNote::AccessRole(_) => {
+                with_access
+            }
             LinkNote::Context(_) | LinkNote::SkippedIds { .. } | LinkNote::DeletedHere { .. } => true,
             _ => false,
         };
@@ -131,8 +150,38 @@ impl ClusterState {
                 image.acls.iter().filter(|rule| is_usable(rule)).map(|rule| (rule.clone(), ())).collect();
             side.quotas =
                 image.quotas.iter().map(|(entity, rates)| (entity.clone(), (**rates).clone())).collect();
+            let roles = image.roles.iter();
+            side.roles = roles.map(|(name, members)| (RoleName(name.clone()), (**members).clone())).collect();
         }
         side
+    }
+
+    /// Asks the other cluster for its side. Returns `None` if its release does not know the request.
+    pub async fn ask(round: &Round<'_>, with_access: bool) -> Result<Option<Self>, Failure> {
+        let response = exchange(&round.image, &round.remote, PeerRequest::Side { with_access }).await?;
+        response.map(|response| Self::decode(&response).map_err(invalid_response)).transpose()
+    }
+
+    fn encode(mut self) -> postcard::Result<Vec<u8>> {
+        let mut of_roles = RoleState { roles: std::mem::take(&mut self.roles), ..RoleState::default() };
+        (of_roles.rules, self.rules) = self.rules.into_iter().partition(|(rule, ())| rule.role().is_some());
+        (of_roles.notes, self.notes) = self.notes.into_iter().partition(|note| note.since() >= ROLES_SINCE);
+        let bytes = postcard::to_stdvec(&self)?;
+        if of_roles == RoleState::default() {
+            return Ok(bytes);
+        }
+        postcard::to_extend(&of_roles, bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+        let (mut side, rest) = postcard::take_from_bytes::<Self>(bytes)?;
+        if !rest.is_empty() {
+            let RoleState { roles, rules, notes } = postcard::from_bytes(rest)?;
+            side.roles = roles;
+            side.rules.extend(rules);
+            side.notes.extend(notes);
+        }
+        Ok(side)
     }
 }
 
@@ -142,10 +191,11 @@ pub(super) async fn ask<A: DeserializeOwned>(
     peer_request: PeerRequest,
 ) -> Result<Option<A>, Failure> {
     let Some(response) = exchange(&round.image, &round.remote, peer_request).await? else { return Ok(None) };
-    let response = postcard::from_bytes(&response);
-    response
-        .map(Some)
-        .map_err(|error| Failure::Lasting(format!("the other cluster's response is not valid: {error}")))
+    postcard::from_bytes(&response).map(Some).map_err(invalid_response)
+}
+
+fn invalid_response(error: postcard::Error) -> Failure {
+    Failure::Lasting(format!("the other cluster's response is not valid: {error}"))
 }
 
 /// Like [`ask`], but leaves the response encoded.
@@ -172,7 +222,7 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
     let response = match peer_request {
         PeerRequest::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
         PeerRequest::Side { with_access } => {
-            postcard::to_stdvec(&ClusterState { node, ..ClusterState::of(image, link, with_access) })
+            ClusterState { node, ..ClusterState::of(image, link, with_access) }.encode()
         }
         PeerRequest::Unwanted(mut names) => {
             let link = image.links.iter().find(|link| *link.cluster_id == *asker)?;
@@ -203,4 +253,46 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
         }
     };
     response.ok().map(Bytes::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+
+    fn side(principals: &[&str]) -> ClusterState {
+        let mut side = ClusterState::default();
+        for principal in principals {
+            let rule = Acl {
+                resource: ResourceType::Topic,
+                pattern: PatternType::Literal,
+                name: "orders".into(),
+                principal: Arc::from(*principal),
+                host: "*".into(),
+                operation: AclOperation::Read,
+                permission: AclPermission::Allow,
+            };
+            side.notes.insert(LinkNote::Rule(rule.clone()));
+            side.rules.insert(rule, ());
+            if let Some(role) = principal.strip_prefix("Role:") {
+                side.notes.insert(LinkNote::AccessRole(role.into()));
+                side.roles.insert(RoleName(role.into()), RoleMembers::default());
+            }
+        }
+        side
+    }
+
+    #[test]
+    fn a_release_without_roles_reads_the_same_side_as_if_there_were_none() {
+        let released = postcard::to_stdvec(&side(&["User:ann"])).unwrap();
+        assert_eq!(side(&["User:ann"]).encode().unwrap(), released);
+
+        let whole = side(&["User:ann", "Role:readers"]);
+        let response = side(&["User:ann", "Role:readers"]).encode().unwrap();
+        let as_released: ClusterState = postcard::from_bytes(&response).unwrap();
+        assert_eq!(postcard::to_stdvec(&as_released).unwrap(), released);
+
+        let decoded = ClusterState::decode(&response).unwrap();
+        assert!(decoded.roles == whole.roles && decoded.rules == whole.rules && decoded.notes == whole.notes);
+    }
 }

@@ -2,7 +2,7 @@
 //! compares them and applies the result, so a comparison cannot disagree with the copy. Any node may do this.
 
 use super::describe::DescribedTopics;
-use super::peer::{self, ClusterState, PeerRequest};
+use super::peer::ClusterState;
 use super::{Failure, Round, access, schemas, settings, some_of};
 use crate::error::ServeError;
 use crate::link::Links;
@@ -54,6 +54,7 @@ impl<'a> Walk<'a> {
                 StateKind::Schemas => schemas::visit(self).await,
                 StateKind::Quotas => access::visit_quotas(self).await,
                 StateKind::Users => access::visit_users(self).await,
+                StateKind::Roles => access::visit_roles(self).await,
                 StateKind::AccessRules => access::visit_rules(self).await,
                 // They change all the time, so each has its own task: `topics`, `link::pull` with `link::push`, and
                 // `link::groups`. `link::compare` compares them.
@@ -81,7 +82,7 @@ impl<'a> Walk<'a> {
                 let round = Round::begin(links, link).await?;
                 let remote: Option<ClusterState> = match round.link.kind {
                     LinkKind::Kafka => None,
-                    LinkKind::Strandline => peer::ask(&round, PeerRequest::Side { with_access }).await?,
+                    LinkKind::Strandline => ClusterState::ask(&round, with_access).await?,
                 };
                 let image = &round.image;
                 let may_store = mode != WalkMode::Compare && image.metadata_version >= LINK_ROLES_SINCE;
@@ -159,8 +160,7 @@ pub fn hand_over<'a>(
 pub fn give_way<'a>(links: &'a Links, link: &'a str, seen: u64) -> BoxFuture<'a, ()> {
     let attempt = async move {
         let round = Round::begin(links, link).await?;
-        let remote: Option<ClusterState> =
-            peer::ask(&round, PeerRequest::Side { with_access: false }).await?;
+        let remote = ClusterState::ask(&round, false).await?;
         let roles = [round.image.links.stored_role(link), remote.and_then(|side| side.role)];
         if roles == [Some(LinkRole::Primary); 2] {
             round

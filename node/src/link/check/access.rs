@@ -9,6 +9,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, ListGroupsRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::access::is_copied;
 use strandline_metadata::links::LinkKind;
+use strandline_metadata::version::ROLES_SINCE;
 use strandline_metadata::{Acl, AclPermission, PatternType, ResourceType};
 
 /// The type of groups whose protocol Strandline lacks (KIP-1071).
@@ -154,7 +155,10 @@ impl Survey<'_> {
     }
 
     async fn rules(&mut self, groups: &BTreeMap<i32, Vec<String>>) -> Result<(), RemoteError> {
-        let rules = describe::rules(self.remote).await?;
+        let mut rules = describe::rules(self.remote).await?;
+        if let Some(rules) = &mut rules {
+            self.judge_roles(rules);
+        }
         self.judge_unruled(rules.as_ref().map(|rules| &rules.usable), groups).await;
         let Some(rules) = rules else { return Ok(()) };
         let copied = rules.usable.iter().filter(|rule| is_copied(&self.image, self.link, rule)).count();
@@ -174,6 +178,26 @@ impl Survey<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Counts the rules for roles as usable if the link copies them, and otherwise says that it does not.
+    fn judge_roles(&mut self, rules: &mut describe::Rules) {
+        let is_mirror = self.link.kind == LinkKind::Strandline;
+        if is_mirror && self.image.metadata_version >= ROLES_SINCE {
+            rules.usable.append(&mut rules.for_roles);
+        }
+        if rules.for_roles.is_empty() {
+            return;
+        }
+        let roles: BTreeSet<&str> = rules.for_roles.iter().filter_map(Acl::role).collect();
+        let message =
+            format!("these roles and their ACLs are not copied: {}", some_of(&Vec::from_iter(roles)));
+        let remedy = if is_mirror {
+            "run `strandline cluster upgrade` here"
+        } else {
+            "add them here with `strandline role add` and `strandline acl add --role`"
+        };
+        self.remark("access-rules", message, remedy);
     }
 
     async fn quotas(&mut self) -> Result<(), RemoteError> {

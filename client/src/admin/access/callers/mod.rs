@@ -1,6 +1,6 @@
 //! Questions of a gateway about its callers: whether they must log in, what they may do, and their quotas.
 
-use super::{AclOperation, AclResource, WhoAmI};
+use super::{AclOperation, AclResource, WhoAmI, unless_empty};
 use crate::admin::Admin;
 use crate::call::{CallResponse, Effect};
 use crate::error::{Error, Result};
@@ -109,6 +109,7 @@ impl CallerCheck<'_> {
                 })
             })
             .await?;
+        let membership = response.membership.unwrap_or_default();
         Ok(AccessAnswer {
             principal: response.principal,
             expires_at_ms: (response.expires_at_ms != 0).then_some(response.expires_at_ms),
@@ -116,6 +117,11 @@ impl CallerCheck<'_> {
             version: response.version,
             refused: (!response.refused.is_empty()).then_some(response.refused),
             undecided: response.undecided == Some(true),
+            provider_groups: membership.matched_groups,
+            roles: membership.roles,
+            unmatched_groups: membership.unmatched_groups,
+            email: unless_empty(membership.email),
+            groups_problem: unless_empty(membership.groups_problem),
         })
     }
 }
@@ -130,13 +136,24 @@ pub struct AccessAnswer {
     pub expires_at_ms: Option<i64>,
     /// Whether each question is allowed, in their order.
     pub allowed: Vec<bool>,
-    /// The response holds until this number changes, which is at each change of users or rules.
+    /// The response holds until this number changes, which is at each change of users, roles or rules, and when a
+    /// session ends.
     pub version: u64,
     /// Why the caller's login is refused. Nothing is allowed then.
     pub refused: Option<String>,
     /// All nodes that responded demand less than the cluster ([`CallerCheck::demanding`]), so nothing is decided or
     /// allowed. This happens while the configuration of a running cluster changes.
     pub undecided: bool,
+    /// The caller's groups at the identity provider that a role names.
+    pub provider_groups: Vec<String>,
+    /// The caller's roles, ordered by name.
+    pub roles: Vec<String>,
+    /// The caller's groups that no role names.
+    pub unmatched_groups: Vec<String>,
+    /// The caller's e-mail address, after single sign-on.
+    pub email: Option<String>,
+    /// Why groups may be missing, such as a claim that the provider has left out of the token.
+    pub groups_problem: Option<String>,
 }
 
 impl Admin {

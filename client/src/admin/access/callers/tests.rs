@@ -46,6 +46,37 @@ impl Access for Node {
         unused()
     }
 
+    async fn list_roles(&self, _: Request<v1::ListRolesRequest>) -> Reply<v1::ListRolesResponse> {
+        unused()
+    }
+
+    async fn alter_role(&self, _: Request<v1::AlterRoleRequest>) -> Reply<v1::AdminResponse> {
+        unused()
+    }
+
+    async fn delete_role(&self, _: Request<v1::DeleteRoleRequest>) -> Reply<v1::DeleteRoleResponse> {
+        unused()
+    }
+
+    async fn begin_login(&self, _: Request<v1::BeginLoginRequest>) -> Reply<v1::BeginLoginResponse> {
+        unused()
+    }
+
+    async fn finish_login(&self, _: Request<v1::FinishLoginRequest>) -> Reply<v1::FinishLoginResponse> {
+        unused()
+    }
+
+    async fn end_login(&self, _: Request<v1::EndLoginRequest>) -> Reply<v1::AdminResponse> {
+        unused()
+    }
+
+    async fn end_user_logins(
+        &self,
+        _: Request<v1::EndUserLoginsRequest>,
+    ) -> Reply<v1::EndUserLoginsResponse> {
+        unused()
+    }
+
     async fn list_acls(&self, _: Request<v1::ListAclsRequest>) -> Reply<v1::ListAclsResponse> {
         unused()
     }
@@ -94,4 +125,12 @@ async fn only_a_node_that_demands_as_much_as_the_cluster_decides_whatever_its_re
         let response = may_delete(&admin).await;
         assert!(response.undecided && response.allowed.is_empty(), "{response:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_a_release_without_roles_lists_none_and_refuses_to_add_one() {
+    let (admin, _servers) = start(&[Node { rules_apply: true, is_old: true }]);
+    assert_eq!(admin.list_roles().await.unwrap(), []);
+    let refused = admin.put_role(&crate::Role::new("readers")).await.unwrap_err();
+    assert_eq!(refused.reason(), Some(crate::Reason::Unsupported));
 }

@@ -9,6 +9,7 @@ use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::link::catalog::tags;
 use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
+use crate::service::roles::check_role_of_rule;
 use kafka_protocol::error::ResponseError::{InvalidRequest, SecurityDisabled, UnsupportedVersion};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
@@ -133,7 +134,7 @@ pub fn describe(call: &Call, request: &DescribeAclsRequest) -> DescribeAclsRespo
     DescribeAclsResponse::default().with_error_message(None).with_resources(resources.collect())
 }
 
-fn read(creation: &AclCreation) -> Result<Acl, Failure> {
+fn read(image: &Image, creation: &AclCreation) -> Result<Acl, Failure> {
     let invalid = |why: String| (InvalidRequest.code(), Some(text(&why)));
     let missing = |what: &str, wire: i8| invalid(format!("a rule cannot have the {what} {wire}"));
     let AclCreation { resource_type, resource_pattern_type, .. } = creation;
@@ -155,16 +156,23 @@ fn read(creation: &AclCreation) -> Result<Acl, Failure> {
         Rejection::Invalid(why) => invalid(why),
         why => invalid(why.to_string()),
     })?;
+    check_role_of_rule(image, &acl).map_err(|error| match error {
+        ServeError::Rejected(Rejection::Invalid(why)) => invalid(why),
+        error => refused(&error),
+    })?;
     Ok(acl)
 }
 
 pub async fn create(call: &Call, request: &CreateAclsRequest) -> CreateAclsResponse {
     let allowed = match may(call, ALTER_ACCESS) {
-        Ok(()) => writable(call).await.map(drop),
+        Ok(()) => writable(call).await,
         Err(failure) => Err(failure),
     };
-    let read: Vec<Result<Acl, Failure>> =
-        request.creations.iter().map(|creation| allowed.clone().and_then(|()| read(creation))).collect();
+    let read: Vec<Result<Acl, Failure>> = request
+        .creations
+        .iter()
+        .map(|creation| allowed.clone().and_then(|image| read(&image, creation)))
+        .collect();
     let add: Vec<Acl> = read.iter().filter_map(|acl| acl.as_ref().ok().cloned()).collect();
     let added = match add.is_empty() {
         true => Ok(()),
