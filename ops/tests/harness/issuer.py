@@ -30,8 +30,9 @@ class Issuer:
         self.flags = ["--sasl-oauthbearer-jwks-endpoint-url", str(self.keys), "--sasl-oauthbearer-expected-issuer", ISSUER,
                       "--sasl-oauthbearer-expected-audience", AUDIENCE]
 
-    def token(self, user: str) -> str:
+    def token(self, user: str, **more: object) -> str:
+        """A token with more claims, or with other values for the usual ones."""
         now = int(time.time())
-        claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": user, "iat": now, "exp": now + 3600}
+        claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": user, "iat": now, "exp": now + 3600, **more}
         signed = ".".join(url(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "one"}, claims))
         return f"{signed}.{url(openssl('dgst', '-sha256', '-sign', str(self.key), data=signed.encode()))}"

@@ -12,12 +12,17 @@ mod decoding;
 mod exports;
 mod gateways;
 mod ingest_rules;
+mod judge;
 mod link_tokens;
+mod login_command;
 mod plans;
 mod protocols;
 mod quotas;
+mod role_commands;
+mod sign_on;
 mod table;
 mod tokens;
+mod web;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Time after which a removed permission must have no effect. Gateways remember permissions for a second.
