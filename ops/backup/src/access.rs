@@ -1,6 +1,7 @@
 //! Users and access rules in a backup. The manifest has the rules and the names of the users; the hashes of their
 //! passwords are in their own file ([`super::passwords`]).
 
+use super::roles::RoleBackup;
 use super::{Options, Report, count, is_refused, passwords};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
@@ -18,6 +19,9 @@ const NAMED: usize = 20;
 pub struct AccessBackup {
     /// Names of the users that log in with a password.
     pub users: Vec<String>,
+    /// Older releases neither write this field nor read it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<RoleBackup>,
     pub rules: Vec<RuleBackup>,
     /// Apart from `rules`, because programs that do not know subjects would refuse the whole backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -175,8 +179,11 @@ pub async fn restore_users(
 
 /// Adds the rules, and returns warnings about those that the cluster refuses.
 pub async fn restore_rules(admin: &Admin, rules: &[AccessRule]) -> Result<Vec<String>, Failure> {
-    let (subjects, others): (Vec<_>, Vec<_>) =
-        rules.iter().cloned().partition(|rule| rule.resource == ResourceType::Subject);
+    // A cluster without roles refuses their rules, which must not cost those of users.
+    let (subjects, others): (Vec<_>, Vec<_>) = rules
+        .iter()
+        .cloned()
+        .partition(|rule| rule.resource == ResourceType::Subject && !rule.principal.starts_with("Role:"));
     let mut warnings = add_until_refused(admin, &subjects).await?;
     // Last, because they may deny this user the permission to add rules.
     warnings.extend(add_all_accepted(admin, &others).await?);

@@ -1,7 +1,7 @@
 //! The files of a backup.
 //!
 //! ```text
-//!   manifest.json           topics, offsets, queues, quotas, users, rules, settings; the files' SHA-256
+//!   manifest.json           topics, offsets, queues, quotas, users, roles, rules, settings; the files' SHA-256
 //!   passwords.json          hashes of the users' passwords ([`super::passwords`])
 //!   schemas.json            the schema registry ([`super::schemas`])
 //!   topics/NAME/N.batches   records of partition N: Kafka record batches (version 2) as they were stored

@@ -24,6 +24,7 @@ mod plan;
 mod queues;
 mod restore;
 mod retention;
+mod roles;
 pub mod schemas;
 mod settings;
 mod source;

@@ -2,7 +2,7 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, TopicBackup};
 use super::state::CheckedState;
-use super::{Options, Pass, Progress, Report, adopt, plan, queues, retention, targets, tiered};
+use super::{Options, Pass, Progress, Report, adopt, plan, queues, retention, roles, targets, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use crate::ingest::IngestHold;
@@ -121,6 +121,9 @@ async fn run(
         let of_retention = retention::warn_of_exceeded(client, &manifest.topics, directory, &plan).await?;
         warn(&of_retention);
         warnings.extend(of_retention);
+        let of_roles = roles::warn_of_old_cluster(admin, &manifest.access.roles).await?;
+        warn(&of_roles);
+        warnings.extend(of_roles);
         return Ok(Report::new(manifest, warnings));
     }
     progress(Progress::Changing);

@@ -3,8 +3,8 @@
 use super::format::Manifest;
 use super::schemas::CheckedSchemas;
 use super::{
-    Options, Progress, Report, access, is_refused, is_user_refused, passwords, queues, restore, schemas,
-    settings,
+    Options, Progress, Report, access, is_refused, is_user_refused, passwords, queues, restore, roles,
+    schemas, settings,
 };
 use crate::directory::Directory;
 use crate::failure::Failure;
@@ -68,6 +68,7 @@ pub(crate) async fn save(
             },
             StateKind::NodeSettings => settings::save(admin, report).await?,
             StateKind::Users => access::save_users(admin, directory, options, report).await?,
+            StateKind::Roles => roles::save(admin, report).await?,
             StateKind::AccessRules => access::save_rules(admin, report).await?,
         }
     }
@@ -175,6 +176,7 @@ impl CheckedState {
                     let missing = access::restore_users(admin, &manifest.access.users, &self.users).await?;
                     if self.users.is_empty() { remarks = missing } else { lacks = missing }
                 }
+                StateKind::Roles => lacks = roles::restore(admin, &manifest.access.roles).await?,
                 StateKind::AccessRules => lacks = access::restore_rules(admin, &self.rules).await?,
             }
             if manifest.lacking.iter().any(|name| name == kind.name()) {

@@ -4,7 +4,7 @@ use crate::client_settings::{LoginArgs, default_address};
 use crate::commands::apply::{ApplyArgs, export::ExportArgs};
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
-    link, produce, queue, quota, schema, serve, topic, txn, user,
+    link, login, produce, queue, quota, role, schema, serve, topic, txn, user, whoami,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -121,9 +121,14 @@ pub enum Command {
     #[command(subcommand)]
     User(user::UserCommand),
     #[command(subcommand)]
+    Role(role::RoleCommand),
+    #[command(subcommand)]
     Acl(acl::AclCommand),
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    Login(login::SignOnArgs),
+    Logout(login::LogoutArgs),
+    Whoami(whoami::WhoamiArgs),
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     #[command(subcommand)]
@@ -157,8 +162,12 @@ const COMMANDS: &[(&str, AugmentCommand)] = &[
     ("migrate", family::<link::migrate::MigrateCommand>),
     ("mirror", family::<link::mirror::MirrorCommand>),
     ("user", family::<user::UserCommand>),
+    ("role", family::<role::RoleCommand>),
     ("acl", family::<acl::AclCommand>),
     ("quota", family::<quota::QuotaCommand>),
+    ("login", login::SignOnArgs::augment_args),
+    ("logout", login::LogoutArgs::augment_args),
+    ("whoami", whoami::WhoamiArgs::augment_args),
     ("bench", family::<bench::BenchCommand>),
     ("cert", family::<cert::CertCommand>),
     ("config", family::<config::ConfigCommand>),
@@ -300,6 +309,14 @@ mod tests {
             "strandline user add alice",
             "strandline user password alice --generate --user admin",
             "strandline user remove alice --keep-rules",
+            "strandline user logout alice",
+            "strandline role add payments --user a --user b --provider-group /eng --login admin",
+            "strandline role remove payments --user a",
+            "strandline role describe payments --user admin",
+            "strandline acl add --role payments --consumer --topic t --group g",
+            "strandline login --no-browser --dir d --wait 1m",
+            "strandline logout --dir d",
+            "strandline whoami",
             "strandline acl list --user alice --topic orders",
             "strandline acl add --user alice --topic orders.* --allow read,write",
             "strandline acl add --user alice --login admin --consumer --topic t --group g",
@@ -374,6 +391,7 @@ mod tests {
             "strandline schema check t-value t.avsc --against a.avsc",
             "strandline schema delete t-value --version 0",
             "strandline schema config --subject t-value --context c",
+            "strandline acl add --user a --role r --topic t --allow read",
             "strandline demo --rate 9999",
             "strandline demo --minutes 1 --seconds 1",
             "strandline serve --datadir x",

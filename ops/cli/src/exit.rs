@@ -201,6 +201,9 @@ impl From<Error> for Failure {
             _ if error.registry_code() == Some(code::STILL_REFERENCED) => {
                 failure.hint("`strandline schema describe SUBJECT --version N` lists the schemas that refer to it")
             }
+            _ if *error.kind() == ErrorKind::Authentication && error.message().contains("session") => {
+                failure.hint("run `strandline login` for a new session")
+            }
             _ if *error.kind() == ErrorKind::Authentication => failure.hint(
                 "`strandline --help` lists the options for authentication and encryption; `strandline \
                  user whoami` tests them",

@@ -32,6 +32,11 @@ fn render(header: &[&str], rows: &[Vec<String>]) -> String {
 
 /// Names and values, one pair a line, with aligned values.
 pub fn facts<const N: usize>(facts: [(&str, String); N]) -> String {
+    fact_list(&facts)
+}
+
+/// Like [`facts`], for a list whose length varies.
+pub fn fact_list(facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     facts.iter().map(|(name, value)| format!("{name:width$}  {}\n", printable(value))).collect()
 }

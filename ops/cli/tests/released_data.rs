@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 
 /// The release had not compacted its topic yet.
-const FLAGS: [&str; 5] = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
+pub const FLAGS: [&str; 5] = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
 
 /// Returns a directory whose `data` has the contents of the archive.
-fn unpack(archive: &Path) -> tempfile::TempDir {
+pub fn unpack(archive: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     std::fs::create_dir(dir.path().join("data")).expect("a directory");
     let unpacked =

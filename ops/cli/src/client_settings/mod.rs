@@ -3,14 +3,17 @@
 //! ```text
 //! flags  ─over▶  file of --client-config  ─over▶  environment  ─over▶  file of STRANDLINE_CLIENT_CONFIG
 //! ```
-//! A password never comes from an argument, which other users of the machine could see.
+//! Below all of these is the [`saved_login`]. A password never comes from an argument, which other users of the machine could see.
 
 pub mod default_address;
 pub mod prompt;
+pub mod saved_login;
 
 use crate::cli::Global;
 use crate::exit::Failure;
+use crate::output::Output;
 use clap::Args;
+use saved_login::SavedLogin;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline_client::{Client, ClientBuilder, Settings};
@@ -48,6 +51,8 @@ pub struct LoginArgs {
     ignores_environment: bool,
     #[arg(skip)]
     typed: TypedPassword,
+    #[arg(skip)]
+    saved: Option<SavedLogin>,
 }
 
 /// The password that was typed, which clones share: a command may need several clients, and asks once.
@@ -81,7 +86,7 @@ impl LoginArgs {
     }
 
     /// Combines flags, files and environment.
-    fn settings(&self) -> Result<Settings, Failure> {
+    pub fn settings(&self) -> Result<Settings, Failure> {
         let mut flags = Settings::default();
         let user = self.user.clone().map(PathBuf::from);
         for (name, value) in [
@@ -106,10 +111,7 @@ impl LoginArgs {
 impl Global {
     /// Takes the addresses from the settings, unless `--bootstrap` names them.
     pub fn with_settings(mut self) -> Result<Self, Failure> {
-        let is_flag = |argument: std::ffi::OsString| {
-            argument.to_str().is_some_and(|text| text == "--bootstrap" || text.starts_with("--bootstrap="))
-        };
-        if std::env::args_os().any(is_flag) {
+        if has_bootstrap_flag() {
             return Ok(self);
         }
         let settings = self.login.settings()?;
@@ -122,6 +124,33 @@ impl Global {
         Ok(self)
     }
 
+    /// Adds the session of `strandline login`, if there is one. Its cluster becomes the default.
+    pub fn with_saved_login(self) -> Result<Self, Failure> {
+        match SavedLogin::read_default(Output { json: self.json }) {
+            Some(saved) => self.with_default_cluster(saved),
+            None => Ok(self),
+        }
+    }
+
+    /// Uses the addresses of a saved login, unless the user has named others.
+    pub fn with_default_cluster(mut self, saved: SavedLogin) -> Result<Self, Failure> {
+        if !has_bootstrap_flag() && self.login.settings()?.get("STRANDLINE_BOOTSTRAP").is_none() {
+            self.bootstrap = saved.bootstrap().to_owned();
+            self.may_choose_node = false;
+        }
+        self.login.saved = Some(saved);
+        Ok(self)
+    }
+
+    /// Returns the settings for the cluster at `--bootstrap`, without asking for a password.
+    pub fn known_settings(&self) -> Result<Settings, Failure> {
+        let settings = self.login.settings()?;
+        match &self.login.saved {
+            Some(saved) if saved.is_for(&self.bootstrap) => saved.complete(settings),
+            _ => Ok(settings),
+        }
+    }
+
     /// Returns a client of the cluster at `--bootstrap`, with the login and encryption that the options ask
     /// for.
     pub fn client(&self) -> Result<ClientBuilder, Failure> {
@@ -131,7 +160,7 @@ impl Global {
     /// Returns the settings for login and encryption. Asks for a missing password if there is a terminal, at
     /// the first call.
     pub fn client_settings(&self) -> Result<Settings, Failure> {
-        let mut settings = self.login.settings()?;
+        let mut settings = self.known_settings()?;
         let has = |name| settings.get(name).is_some();
         let has_token = has("STRANDLINE_TOKEN") || has("STRANDLINE_TOKEN_FILE");
         let has_password = has("STRANDLINE_PASSWORD") || has("STRANDLINE_PASSWORD_FILE");
@@ -145,6 +174,12 @@ impl Global {
         }
         Ok(settings)
     }
+}
+
+fn has_bootstrap_flag() -> bool {
+    std::env::args_os().any(|argument| {
+        argument.to_str().is_some_and(|text| text == "--bootstrap" || text.starts_with("--bootstrap="))
+    })
 }
 
 fn no_password(user: &str) -> Failure {

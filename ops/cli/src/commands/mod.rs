@@ -20,18 +20,21 @@ pub mod group;
 #[cfg(feature = "ingest")]
 pub mod ingest;
 pub mod link;
+pub mod login;
 mod lost_progress;
 pub mod preview;
 pub mod produce;
 pub mod queue;
 pub mod quota;
 pub mod reference;
+pub mod role;
 pub mod schema;
 pub mod serve;
 pub mod topic;
 pub mod txn;
 pub mod user;
 mod watch;
+pub mod whoami;
 
 #[cfg(not(feature = "ingest"))]
 pub(crate) use crate::{pipeline as dlq, pipeline as ingest};
@@ -68,8 +71,14 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     let global = match command {
         // These connect to no cluster, or only to their own.
         Command::Serve(_) | Command::Cert(_) | Command::Config(_) | Command::Completions(_) => global,
-        _ => global.with_settings()?,
+        // A server must not act as the person who has logged in last.
+        Command::Dev(_) | Command::Fault(_) | Command::Gateway(_) => global.with_settings()?,
+        Command::Login(_) | Command::Logout(_) => global.with_settings()?,
+        _ => global.with_settings()?.with_saved_login()?,
     };
+    if matches!(command, Command::Dev(_)) {
+        login::remark_on_default_cluster(out);
+    }
     match command {
         Command::Dev(args) => dev::run(args, &global, out),
         Command::Fault(args) => run_on_one_thread(Box::pin(fault::run(args, &global, out))),
@@ -95,6 +104,10 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Migrate(command) => run_on_threads(1, Box::pin(link::migrate::run(command, &global, out))),
         Command::Mirror(command) => run_on_threads(1, Box::pin(link::mirror::run(command, &global, out))),
         Command::User(command) => run_on_one_thread(Box::pin(user::run(command, &global, out))),
+        Command::Role(command) => run_on_one_thread(Box::pin(role::run(command, &global, out))),
+        Command::Login(args) => run_on_one_thread(Box::pin(login::run(args, &global, out))),
+        Command::Logout(args) => run_on_one_thread(Box::pin(login::log_out(args, &global, out))),
+        Command::Whoami(_) => run_on_one_thread(Box::pin(whoami::run(&global, out))),
         Command::Acl(command) => run_on_one_thread(Box::pin(acl::run(command, &global, out))),
         Command::Quota(command) => run_on_one_thread(Box::pin(quota::run(command, &global, out))),
         Command::Bench(command) => run_on_threads(

@@ -1,11 +1,12 @@
 //! `strandline user`.
 
-use super::connect;
+use super::watch::count;
+use super::{connect, role, whoami};
 use crate::cli::Global;
 use crate::client_settings::prompt;
 use crate::exit::{Exit, Failure};
-use crate::output::{Output, time_of_ms};
-use crate::table::{facts, list, table};
+use crate::output::Output;
+use crate::table::{list, table};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -52,7 +53,7 @@ Examples:
         #[command(flatten)]
         password: PasswordArgs,
     },
-    /// Remove a user and the ACLs that allow it something; its connections end
+    /// Remove a user, its membership in roles, and the ACLs that allow it something; its connections end
     ///
     /// ACLs that deny stay: a certificate or token of the same name may still be valid. With
     /// allow.everyone.if.no.acl.found, so do the last ACLs of a resource.
@@ -63,9 +64,18 @@ Examples:
     Remove {
         /// Name of the user
         name: String,
-        /// Keep all ACLs for this user
+        /// Keep all ACLs for this user, and its membership in roles
         #[arg(long)]
         keep_rules: bool,
+    },
+    /// End all sessions that a user has begun with single sign-on, on every node
+    ///
+    /// The person can log in again as long as the identity provider and a role admit them. Passwords, certificates
+    /// and the provider's own tokens keep working.
+    #[command(after_help = "Example:\n    strandline user logout alice@corp.example")]
+    Logout {
+        /// Name of the user
+        name: String,
     },
     /// Show who you are for the cluster
     #[command(after_help = "\
@@ -134,9 +144,16 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let password = source.read(&name)?;
             admin.add_user(&name, &password).await?;
             let shown = source.shown(&password);
-            let document = json!({ "name": name, "added": true, "password": shown });
+            // The user exists, and a generated password must be printed whatever else fails.
+            let roles = role::naming_user(&admin, &name).await.ok();
+            let document = json!({ "name": name, "added": true, "password": shown, "roles": roles });
             show_change(&document, &format!("added user {name}"), shown, out)?;
-            if lacks_rules(&admin, &name).await {
+            if let Some(roles) = roles.filter(|roles| !roles.is_empty()) {
+                out.remark(&format!(
+                    "note: {name} has the rights of the roles that name it: {}",
+                    list(&roles)
+                ));
+            } else if lacks_rules(&admin, &name).await {
                 out.remark(&format!(
                     "{name} has no ACLs of its own yet; allow something with `strandline acl add {} --topic 'orders.*' \
                      --allow read,write`",
@@ -153,12 +170,20 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             show_change(&document, &format!("changed the password of user {name}"), shown, out)
         }
         UserCommand::Remove { name, keep_rules } => {
+            // Only the report depends on this.
+            let before = role::naming_user(&admin, &name).await.unwrap_or_default();
             let rules = admin.remove_user(&name, keep_rules).await?;
-            out.show(&json!({ "name": name, "removed": true, "rules_removed": rules }), || match rules {
+            let roles = role::FormerRoles::read(&admin, &name, before, keep_rules).await;
+            let document = json!({
+                "name": name, "removed": true, "rules_removed": rules, "removed_from_roles": roles.left,
+                "remaining_roles": roles.remaining,
+            });
+            out.show(&document, || match rules {
                 0 => format!("removed user {name}"),
                 1 => format!("removed user {name} and 1 ACL"),
                 _ => format!("removed user {name} and {rules} ACLs"),
             })?;
+            roles.remark(&name, out);
             let left = AclFilter { principal: Some(format!("User:{name}")), ..AclFilter::default() };
             let left = if keep_rules { Vec::new() } else { admin.list_acls(&left).await.unwrap_or_default() };
             let allowing = left.iter().filter(|rule| rule.allow).count();
@@ -178,27 +203,15 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             }
             Ok(())
         }
-        UserCommand::Whoami => {
-            let me = admin.who_am_i().await?;
-            let name = me.principal.strip_prefix("User:").unwrap_or(&me.principal);
-            let document = json!({
-                "user": name, "principal": me.principal, "host": me.host, "expires_at_ms": me.expires_at_ms,
-                "login_required": me.login_required, "rules_apply": me.rules_apply,
-            });
-            out.show(&document, || {
-                let yes = |yes| if yes { "yes" } else { "no" }.to_owned();
-                facts([
-                    ("user", name.to_owned()),
-                    ("address", if me.host.is_empty() { "-".to_owned() } else { me.host.clone() }),
-                    (
-                        "authentication expires",
-                        me.expires_at_ms.map_or_else(|| "never".to_owned(), time_of_ms),
-                    ),
-                    ("clients must authenticate", yes(me.login_required)),
-                    ("ACLs apply", yes(me.rules_apply)),
-                ])
+        UserCommand::Logout { name } => {
+            let name = name.strip_prefix("User:").unwrap_or(&name);
+            let ended = admin.end_logins_of(name).await?;
+            out.show(&json!({ "name": name, "sessions_ended": ended }), || match ended {
+                0 => format!("user {name} has no session; nothing was ended"),
+                _ => format!("ended {} of user {name}", count(ended as usize, "session")),
             })
         }
+        UserCommand::Whoami => whoami::show(&admin, out).await,
     }
 }
 

@@ -13,7 +13,7 @@ use strandline_backup::schemas::scopes;
 use strandline_client::AclOperation::{Describe, DescribeConfigs};
 use strandline_client::ResourceType::{Group, Subject, Topic};
 use strandline_client::schemas::{SchemaContent, SchemaFilter, SchemaReference, SchemaType, Version};
-use strandline_client::{AccessFilter, AccessRule, Client, NewTopic, Quota, QuotaName};
+use strandline_client::{AccessFilter, AccessRule, Client, NewTopic, Quota, QuotaName, Role};
 use strandline_effort::quick_or_whole;
 use strandline_operations::queues::{self, NewQueue};
 
@@ -49,6 +49,7 @@ enum Kind {
     SubjectSettings,
     Context,
     User,
+    Role,
     Acl,
     Quota,
 }
@@ -65,6 +66,7 @@ impl Kind {
             Kind::SubjectSettings => &["settings of subjects", "references to subjects"],
             Kind::Context => &["contexts"],
             Kind::User => &["no users"],
+            Kind::Role => &["no roles"],
             Kind::Acl => &["no ACLs"],
             Kind::Quota => &["no quotas"],
         }
@@ -86,7 +88,12 @@ async fn an_export_gives_the_same_cluster_or_names_what_it_lacks() {
         let users = ["all", "most", "many", "some"];
         for (user, losses) in users.into_iter().zip([0, 1, 2, 4]) {
             client.admin().add_user(user, PASSWORD).await.unwrap();
-            client.admin().add_access_rules(&permissions(user, losses, rng)).await.unwrap();
+            let mut rules = permissions(user, losses, rng);
+            for rule in rules.iter_mut().filter(|rule| rule.allow && rng.random_bool(0.5)) {
+                rule.principal = format!("Role:{user}");
+            }
+            client.admin().put_role(&Role::new(user).user(user)).await.unwrap();
+            client.admin().add_access_rules(&rules).await.unwrap();
         }
         let original = observe(&client).await;
         for (number, user) in (seed..).zip(users) {
@@ -204,6 +211,7 @@ async fn add_objects(client: &Client, rng: &mut StdRng) {
             .add_access_rules(&[AccessRule::allow(&user, Describe, Topic, &format!("{team}*"))])
             .await
             .unwrap();
+        add_role(client, team, rng).await;
         let limits =
             BTreeMap::from([(Quota::PRODUCER_BYTE_RATE.to_owned(), rng.random_range(1_000_000..9_000_000))]);
         admin
@@ -211,6 +219,19 @@ async fn add_objects(client: &Client, rng: &mut StdRng) {
             .await
             .unwrap();
     }
+}
+
+/// Adds a role, which may have no members, with an ACL for the topics of any team.
+async fn add_role(client: &Client, team: &str, rng: &mut StdRng) {
+    let mut role = Role::new(format!("{team}staff"));
+    let users = ["shop.app", "hr.app", "zoë@corp.example", "CN=a,O=b", "no"];
+    role.users.extend(users.into_iter().filter(|_| rng.random_bool(0.4)).map(str::to_owned));
+    let groups = ["/eng/payments", "007", "null", "Sales, EU #1", " padded ", "CORP\\ops", "Role:x", "*"];
+    role.provider_groups.extend(groups.into_iter().filter(|_| rng.random_bool(0.4)).map(str::to_owned));
+    let topics = format!("{}*", TEAMS.choose(rng).unwrap());
+    let admin = client.admin();
+    admin.put_role(&role).await.unwrap();
+    admin.add_access_rules(&[AccessRule::allow_role(&role.name, Describe, Topic, &topics)]).await.unwrap();
 }
 
 /// Returns the eight permissions to read everything, of which `losses` are missing, narrower or partly denied.
@@ -279,6 +300,9 @@ async fn observe(client: &Client) -> Behaviour {
     }
     for user in admin.list_users().await.unwrap() {
         found.insert((Kind::User, user.name), String::new());
+    }
+    for role in admin.list_roles().await.unwrap() {
+        found.insert((Kind::Role, role.name.clone()), format!("{role:?}"));
     }
     for rule in admin.list_access_rules(&AccessFilter::default()).await.unwrap() {
         found.insert((Kind::Acl, format!("{} {rule:?}", rule.name)), String::new());

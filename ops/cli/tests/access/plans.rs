@@ -5,7 +5,7 @@ use crate::common::{Process, assert_says, run_with_input, wait_for};
 use serde_json::Value;
 use std::process::{Output, Stdio};
 
-const PASSWORD: &str = "a-long-password";
+pub const PASSWORD: &str = "a-long-password";
 const READER: &str =
     "{user: job, cluster: true, topic: '*', group: '*', subject: '*', allow: [describe, describe-configs]}";
 
@@ -22,7 +22,7 @@ fn run(cluster: &SecuredNode, user: &str, text: &str, flags: &[&str]) -> Output 
 
 /// Applies a text as a user, expects an exit code, and returns all output.
 #[track_caller]
-fn apply(cluster: &SecuredNode, user: &str, text: &str, flags: &[&str], code: i32) -> String {
+pub fn apply(cluster: &SecuredNode, user: &str, text: &str, flags: &[&str], code: i32) -> String {
     let output = run(cluster, user, text, flags);
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{text}\n{printed}");

@@ -42,7 +42,7 @@ impl Provider {
     }
 
     /// A token for this cluster with more claims.
-    fn sign(&self, claims: &str) -> String {
+    pub(super) fn sign(&self, claims: &str) -> String {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"ES256","kid":"1"}"#);
         let claims = format!(r#"{{{claims},"iss":"https://login.example","aud":"strandline"}}"#);
         let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
@@ -51,7 +51,7 @@ impl Provider {
     }
 }
 
-fn now() -> u64 {
+pub(super) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs()
 }
 

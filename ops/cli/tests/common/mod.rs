@@ -8,6 +8,7 @@ mod dev;
 pub mod http;
 mod machine;
 mod network;
+pub mod provider;
 mod time;
 
 pub use dev::Dev;
@@ -32,6 +33,8 @@ pub const BIN: &str = env!("CARGO_BIN_EXE_strandline");
 pub fn program() -> Command {
     let mut command = Command::new(BIN);
     command.envs(time::PATIENT.iter().copied());
+    // The developer's own `strandline login` must not choose the cluster of a test.
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
     command
 }
 

@@ -3,6 +3,7 @@
 mod rule_set;
 
 use super::connect;
+use super::role;
 use super::user::nothing_found;
 use crate::cli::Global;
 use crate::exit::Failure;
@@ -10,6 +11,7 @@ use crate::output::Output;
 use crate::table::table;
 use rule_set::{Filters, Rules};
 use std::net::IpAddr;
+use strandline_client::shell;
 use strandline_client::{
     AccessFilter, AccessRule, AclFilter, AclOperation, AclResource, AclRule, Admin, NameMatching,
     ResourceType,
@@ -18,7 +20,7 @@ use strandline_client::{
 /// Kafka's name for the cluster as a resource of rules.
 const CLUSTER_NAME: &str = "kafka-cluster";
 
-/// Manage ACLs: which user may do what
+/// Manage ACLs: which user or role may do what
 ///
 /// Without an ACL a user may do nothing; ACLs that deny win over ACLs that allow. The ACLs apply to Kafka
 /// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows, except for the ACLs
@@ -27,7 +29,7 @@ const CLUSTER_NAME: &str = "kafka-cluster";
 /// Here --user names the user of the ACL. To authenticate, use --login, --client-config or STRANDLINE_USER.
 #[derive(Debug, clap::Subcommand)]
 pub enum AclCommand {
-    /// List ACLs: all, those of a user, or those that apply to a topic, group or subject
+    /// List ACLs: all, those of a user or role, or those that apply to a topic, group or subject
     #[command(after_help = "\
 Examples:
     strandline acl list
@@ -45,6 +47,7 @@ Examples:
 Examples:
     strandline acl add --user alice --topic 'orders.*' --allow read,write
     strandline acl add --user billing --consumer --topic orders --group billing
+    strandline acl add --role payments --consumer --topic 'pay.*' --group 'pay.*'
     strandline acl add --user shop --producer --topic orders
     strandline acl add --user ci --subject 'orders-*' --allow write
     strandline acl add --user bob --cluster --allow describe
@@ -80,13 +83,16 @@ Examples:
     },
 }
 
-/// The user of a rule, and the login of this command.
+/// The user or role of a rule, and the login of this command.
 #[derive(Debug, clap::Args)]
 pub struct PrincipalArgs {
     // The same id as the global option, which it replaces here.
     /// User of the ACL; '*' stands for everybody
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+    /// Role of the ACL, in place of a user; it can only be allowed something
+    #[arg(long, value_name = "NAME", conflicts_with = "user")]
+    pub role: Option<String>,
     /// IP address from which the user may do it; '*' stands for all
     #[arg(long, value_name = "IP")]
     pub host: Option<String>,
@@ -97,8 +103,28 @@ pub struct PrincipalArgs {
 
 impl PrincipalArgs {
     fn principal(&self) -> Option<String> {
+        if let Some(name) = &self.role {
+            return Some(role::principal(role::bare_name(name)));
+        }
         let user = self.user.as_deref()?;
         Some(if user.starts_with("User:") { user.to_owned() } else { format!("User:{user}") })
+    }
+
+    /// Returns the name of a role that was given as a user.
+    fn role_as_user(&self) -> Option<&str> {
+        role::named_by(self.user.as_deref()?)
+    }
+
+    /// Refuses new rules that would not do what they seem to.
+    fn check_new(&self, permissions: &PermissionArgs) -> Result<(), Failure> {
+        if let Some(name) = self.role_as_user() {
+            return Err(Failure::usage(format_args!("--user takes a user, but Role:{name} is a role"))
+                .hint(format_args!("write {}", shell::option("--role", name))));
+        }
+        if self.role.is_some() && !permissions.deny.is_empty() {
+            return Err(Failure::usage(role::ONLY_ALLOWS).hint("deny it to single users with --user NAME"));
+        }
+        Ok(())
     }
 }
 
@@ -240,9 +266,9 @@ fn rules(
     resources: &ResourceArgs,
     permissions: &PermissionArgs,
 ) -> Result<Rules, Failure> {
-    let user = who.user.as_deref().ok_or_else(|| {
+    let principal = who.principal().ok_or_else(|| {
         Failure::usage("the ACL has no user")
-            .hint("name it with --user NAME; --user '*' stands for everybody")
+            .hint("name it with --user NAME, or a role with --role NAME; --user '*' stands for everybody")
     })?;
     if resources.is_empty() {
         let hint =
@@ -260,19 +286,18 @@ fn rules(
     {
         return Err(Failure::usage("--consumer needs --topic, and --group for consumers in a group"));
     }
-    let principal = who.principal().expect("checked above");
     let host = who.host.as_deref().unwrap_or("*");
     let mut rules = Rules::default();
     for (kind, name) in resources.each() {
         for (operation, allow) in permissions.on(Some(kind)) {
-            let mut rule = AclRule::allow(user, operation, kind, name);
+            let mut rule = AclRule::allow("", operation, kind, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
             rules.general.push(rule);
         }
     }
     for name in resources.subject_patterns() {
         for (operation, allow) in permissions.on(None) {
-            let mut rule = AccessRule::allow(user, operation, ResourceType::Subject, name);
+            let mut rule = AccessRule::allow("", operation, ResourceType::Subject, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
             rules.subjects.push(rule);
         }
@@ -319,6 +344,10 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
     let mut global = global.clone();
     // The global option has the value of the rule's user.
     global.login.user.clone_from(&who.login);
+    if let Some(name) = who.role_as_user().filter(|_| !matches!(command, AclCommand::Add { .. })) {
+        let option = shell::option("--role", name);
+        out.remark(&format!("note: this selects a user named Role:{name}; for the role, write {option}"));
+    }
     match command {
         AclCommand::List { who, what } => {
             let admin = connect(&global).await?.admin();
@@ -326,6 +355,7 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
         }
         AclCommand::Add { who, what, rights } => {
             check_host(who.host.as_deref())?;
+            who.check_new(&rights)?;
             let rules = rules(&who, &what, &rights)?;
             let admin = connect(&global).await?.admin();
             rules.add(&admin).await?;
@@ -342,9 +372,9 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
         AclCommand::Remove { who, what, rights, dry_run } => {
             let filters = match rights.are_given() {
                 true => rules(&who, &what, &rights)?.filters(),
-                false if who.user.is_none() && who.host.is_none() && what.is_empty() => {
+                false if who.principal().is_none() && who.host.is_none() && what.is_empty() => {
                     return Err(Failure::usage("this would remove all ACLs; nothing was done").hint(
-                        "name a user, topic, group, subject or --cluster; --dry-run shows what would be removed",
+                        "name a user, role, topic, group, subject or --cluster; --dry-run shows what would be removed",
                     ));
                 }
                 false => filters(&who, &what, false),
@@ -378,6 +408,18 @@ async fn remark(admin: &Admin, who: &PrincipalArgs, out: Output) {
     {
         out.remark(&unknown_user_note(user));
     }
+    if let Some(name) = who.role.as_deref().map(role::bare_name)
+        && let Ok(roles) = admin.list_roles().await
+        && !roles.iter().any(|known| known.name == name)
+    {
+        out.remark(&role::unknown_role_note(name));
+    }
+}
+
+/// Returns a principal as tables and files write it: without `User:`, unless the rest looks like a principal too.
+pub fn short_principal(principal: &str) -> &str {
+    let user = principal.strip_prefix("User:");
+    user.filter(|user| !user.starts_with("User:") && role::named_by(user).is_none()).unwrap_or(principal)
 }
 
 /// Returns the note on an ACL whose user has no password, which may be a misspelled name.
@@ -397,9 +439,8 @@ fn show(mut rules: Rules, out: Output) -> Result<(), Failure> {
     // The members of a `Value` are sorted, which scripts may have come to rely on.
     out.show(&serde_json::json!(rules), || {
         let rows = rules.iter().map(|rule| {
-            let user = rule.principal.strip_prefix("User:").unwrap_or(&rule.principal);
             [
-                user.to_owned(),
+                short_principal(&rule.principal).to_owned(),
                 rule.permission.clone(),
                 rule.operation.clone(),
                 rule.resource.clone(),

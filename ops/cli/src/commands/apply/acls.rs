@@ -3,10 +3,13 @@
 use super::declaration::Prefixes;
 use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
+use super::permissions::Requester;
 use super::plan::{Action, Change, Comparison, Plan, SparedObject};
+use super::roles;
 use super::state::ClusterState;
 use super::usage::Usage;
-use crate::commands::acl::unknown_user_note;
+use crate::commands::acl::{short_principal, unknown_user_note};
+use crate::commands::role;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use strandline_client::{AccessRule, AclOperation, Client, ResourceType};
@@ -15,8 +18,9 @@ use strandline_metadata::access::{self, MAX_ACLS};
 /// The principal that stands for all.
 pub const EVERYBODY: &str = "User:*";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "user",
+    "role",
     "topic",
     "group",
     "subject",
@@ -43,7 +47,9 @@ pub fn read(section: &Node, rules: &mut BTreeMap<AccessRule, Location>) -> Resul
         let fields = Fields::of(entry, &KEYS)?;
         let host = fields.get("host").map_or(Ok("*"), Node::text)?;
         let permissions = read_permissions(&fields)?;
+        let principal = read_principal(&fields)?;
         for mut rule in read_resources(&fields)? {
+            rule.principal.clone_from(&principal);
             rule.host = host.to_owned();
             for &(operation, allow) in &permissions {
                 rule.operation = operation;
@@ -78,14 +84,26 @@ fn read_permissions(fields: &Fields) -> Result<Vec<(AclOperation, bool)>, Failur
     Ok(permissions)
 }
 
-/// Returns a rule of the entry's user for each of its resources.
+/// Returns the principal of the entry's user or role.
+fn read_principal(fields: &Fields) -> Result<String, Failure> {
+    fields.refuse_both("user", "role")?;
+    let Some(name) = fields.get("role") else {
+        let node =
+            fields.require("user").map_err(|failure| failure.hint("an ACL names a `user` or a `role`"))?;
+        return Ok(format!("User:{}", roles::read_user(node, "write `role` in place of `user`")?));
+    };
+    if let Some(denied) = fields.items("deny").first() {
+        return Err(denied.location.mistake(role::ONLY_ALLOWS).hint("deny it to single users"));
+    }
+    Ok(role::principal(role::bare_name(name.text()?)))
+}
+
+/// Returns a rule without a principal for each resource of an entry.
 fn read_resources(fields: &Fields) -> Result<Vec<AccessRule>, Failure> {
-    let user = fields.require("user")?.text()?;
-    let user = user.strip_prefix("User:").unwrap_or(user);
     let mut rules = Vec::new();
     for (key, resource) in RESOURCES {
         for name in fields.items(key) {
-            let mut rule = AccessRule::allow(user, AclOperation::All, resource, name.text()?);
+            let mut rule = AccessRule::allow("", AclOperation::All, resource, name.text()?);
             if fields.flag("literal")? {
                 rule.name = rule.pattern();
                 rule.prefixed = false;
@@ -94,7 +112,7 @@ fn read_resources(fields: &Fields) -> Result<Vec<AccessRule>, Failure> {
         }
     }
     if fields.flag("cluster")? {
-        rules.push(AccessRule::allow_cluster(user, AclOperation::All));
+        rules.push(AccessRule::allow_cluster("", AclOperation::All));
     }
     if rules.is_empty() {
         return Err(fields
@@ -126,7 +144,11 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
                 rule.pattern()
             ));
         }
-        if rule.principal != EVERYBODY
+        if let Some(name) = role::named_by(&rule.principal) {
+            if !cluster.roles.contains_key(name) && !file.roles.contains_key(name) {
+                details.push(role::unknown_role_note(name));
+            }
+        } else if rule.principal != EVERYBODY
             && !cluster.users.contains(user(rule))
             && !file.users.contains_key(user(rule))
         {
@@ -172,7 +194,7 @@ fn check_names(rule: &AccessRule) -> Result<(), strandline_metadata::Rejection> 
 pub async fn prune(
     comparison: &Comparison<'_>,
     usage: &Usage,
-    own_principal: &str,
+    me: &Requester,
     plan: &mut Plan,
 ) -> Result<(), Failure> {
     let &Comparison { client, file, cluster, options } = comparison;
@@ -190,7 +212,7 @@ pub async fn prune(
     let mut still_allowed = Vec::new();
     for rules in surplus {
         let name = describe(&rules);
-        if rules[0].allow && rules[0].principal == own_principal {
+        if rules[0].allow && roles::is_own(&rules[0].principal, me) {
             plan.warnings.push(format!("the ACL `{name}` is not pruned, because this run may need it"));
         } else if allows_everyone && !remaining.iter().any(|other| covers(other, &rules[0])) {
             plan.warnings.push(format!(
@@ -280,7 +302,7 @@ fn permission(rule: &AccessRule) -> &'static str {
 
 /// Returns the user as a file writes it.
 fn user(rule: &AccessRule) -> &str {
-    rule.principal.strip_prefix("User:").filter(|user| !user.starts_with("User:")).unwrap_or(&rule.principal)
+    short_principal(&rule.principal)
 }
 
 /// Describes rules as the lines of a plan do.
@@ -308,7 +330,10 @@ pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
     for bundle in bundled(cluster.acls.iter().filter(|rule| is_within(rule, selected))) {
         let rule = &bundle[0];
         let mut entry = TableBuilder::default();
-        entry.text("user", user(rule));
+        match role::named_by(&rule.principal) {
+            Some(name) => entry.text("role", name),
+            None => entry.text("user", user(rule)),
+        }
         match RESOURCES.iter().find(|(_, resource)| *resource == rule.resource) {
             Some((key, _)) => entry.text(key, rule.pattern()),
             None => entry.text("cluster", true),

@@ -4,7 +4,7 @@ use super::document::{Fields, Location, Node, Value};
 use super::files::{Document, Files, SkippedFile};
 use super::foreign::gitops;
 use super::foreign::strimzi::{self, Resource};
-use super::{acls, cluster_settings, groups, quotas, schemas, topics, users};
+use super::{acls, cluster_settings, groups, quotas, roles, schemas, topics, users};
 use crate::commands::schema::file;
 use crate::exit::Failure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use strandline_client::AccessRule;
 
 /// The keys at the top of a file.
-pub const SECTIONS: [&str; 10] = [
+pub const SECTIONS: [&str; 11] = [
     "prefixes",
     "exempt_prefixes",
     "cluster_settings",
@@ -22,6 +22,7 @@ pub const SECTIONS: [&str; 10] = [
     "groups",
     "schemas",
     "users",
+    "roles",
     "acls",
     "quotas",
 ];
@@ -39,6 +40,7 @@ pub struct Declaration {
     /// Subjects, and contexts with settings.
     pub(super) subjects: BTreeMap<String, schemas::DeclaredSubject>,
     pub(super) users: BTreeMap<String, users::DeclaredUser>,
+    pub(super) roles: BTreeMap<String, roles::DeclaredRole>,
     pub(super) acls: BTreeMap<AccessRule, Location>,
     pub(super) quotas: BTreeMap<String, quotas::DeclaredQuota>,
     /// Topics that are neither changed nor pruned.
@@ -100,13 +102,14 @@ impl Declaration {
     }
 
     fn has_objects(&self) -> bool {
-        let Declaration { cluster_settings, topics, groups, subjects, users, acls, quotas, .. } = self;
+        let Declaration { cluster_settings, topics, groups, subjects, users, roles, acls, quotas, .. } = self;
         let sizes = [
             cluster_settings.len(),
             topics.len(),
             groups.len(),
             subjects.len(),
             users.len(),
+            roles.len(),
             acls.len(),
             quotas.len(),
         ];
@@ -122,7 +125,10 @@ impl Declaration {
     fn warn_of_doubtful_users(&mut self) {
         let mut names: BTreeMap<&str, &Location> = BTreeMap::new();
         for (rule, location) in &self.acls {
-            names.insert(rule.principal.strip_prefix("User:").unwrap_or(&rule.principal), location);
+            names.extend(rule.principal.strip_prefix("User:").map(|name| (name, location)));
+        }
+        for role in self.roles.values() {
+            names.extend(role.users().map(|name| (name, role.as_ref())));
         }
         for quota in self.quotas.values() {
             names.extend(quota.user().map(|name| (name, quota.as_ref())));
@@ -134,7 +140,7 @@ impl Declaration {
             let reason = if name.starts_with('$') || name.contains("${") || name.contains("{{") {
                 "variables are not replaced"
             } else if name.starts_with("Group:") {
-                "there are no groups of users"
+                "there are no groups of users; a role can name the groups of an identity provider"
             } else if name.contains(',') && !name.contains('=') {
                 // The subject of a certificate has both signs.
                 "write an entry for each user"
@@ -160,6 +166,7 @@ impl Declaration {
         groups::read_groups(section("groups"), &mut self.groups)?;
         schemas::read(section("schemas"), directory, &mut self.subjects)?;
         users::read(section("users"), directory, &mut self.users)?;
+        roles::read(section("roles"), &mut self.roles)?;
         acls::read(section("acls"), &mut self.acls)?;
         quotas::read(section("quotas"), &mut self.quotas)
     }

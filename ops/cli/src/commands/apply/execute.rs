@@ -12,7 +12,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 use strandline_backup::schemas::scopes;
 use strandline_client::schemas::{SchemaContent, ScopeSettings};
-use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota};
+use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota, Role};
 use strandline_operations::preview::{self, CallerChecks};
 use strandline_operations::queues::{await_progress, letter_bytes_max};
 
@@ -57,6 +57,8 @@ pub enum Operation {
         password: String,
     },
     RemoveUser,
+    PutRole(Role),
+    RemoveRole,
     AddAcls(Vec<AccessRule>),
     RemoveAcls(Vec<AccessRule>),
 }
@@ -205,6 +207,11 @@ impl Executor<'_> {
             Operation::RemoveUser => {
                 // The user's ACLs may be outside of the prefixes.
                 admin.remove_user(name, true).await?;
+            }
+            Operation::PutRole(role) => admin.put_role(role).await?,
+            Operation::RemoveRole => {
+                // The role's ACLs may be outside of the prefixes too.
+                admin.delete_role(name, true).await?;
             }
             Operation::AddAcls(rules) => admin.add_access_rules(rules).await?,
             Operation::RemoveAcls(rules) => {

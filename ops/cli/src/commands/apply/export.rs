@@ -4,7 +4,7 @@ use super::declaration::{Prefixes, parse_prefix};
 use super::document::{Format, TableBuilder};
 use super::settings::Settings;
 use super::state::{ClusterState, Section, TopicDetail};
-use super::{acls, groups, hidden, quotas, schemas, topics, users};
+use super::{acls, groups, hidden, quotas, roles, schemas, topics, users};
 use crate::cli::Global;
 use crate::commands::connect;
 use crate::commands::preview::replica_range;
@@ -24,7 +24,7 @@ const HEADING: &str = "# `strandline apply` makes a cluster match this file.\n";
 /// Most objects that one line of a message names.
 const NAMED_MAX: usize = 20;
 
-/// Write the cluster's settings, topics, queues, schemas, users, ACLs and quotas as a file for `strandline apply`
+/// Write the cluster's settings, topics, queues, schemas, users, roles, ACLs and quotas as a file for `strandline apply`
 ///
 /// The file has the objects that you may describe. It has no records, offsets, passwords or ids of schemas;
 /// `strandline cluster backup` saves those. For each user, it names a variable for the password.
@@ -87,6 +87,7 @@ pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), F
     sections.list("groups", groups::export_groups(cluster, selected));
     sections.list("schemas", schemas::export(cluster, selected));
     sections.list("users", users::export(cluster, selected));
+    sections.list("roles", roles::export(cluster, selected));
     sections.list("acls", acls::export(cluster, selected));
     sections.list("quotas", quotas::export(cluster, selected));
     let document = sections.build();

@@ -25,6 +25,7 @@ mod quotas;
 #[cfg(test)]
 mod tests;
 mod report;
+mod roles;
 mod schemas;
 mod settings;
 mod state;
@@ -55,7 +56,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between comparisons after the changes.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Make the cluster match a TOML or YAML file of topics, queues, schemas, users, ACLs and quotas
+/// Make the cluster match a TOML or YAML file of topics, queues, schemas, users, roles, ACLs and quotas
 ///
 /// Checks the whole file, prints the plan, carries it out, and compares the cluster with the file again. A wrong
 /// file changes nothing, and an interrupted run can be repeated. `strandline export` writes such a file.
@@ -76,8 +77,11 @@ A small file:
       - name: shop.orders
         partitions: 12
         config: { retention.ms: 30d }
+    roles:
+      - { name: shop.staff, users: [billing], provider_groups: [/eng/shop] }
     acls:
-      - { user: billing, topic: shop.orders, allow: [read] }
+      - { user: billing, topic: shop.orders, allow: [write] }
+      - { role: shop.staff, topic: shop.orders, allow: [read] }
 
 The ending .toml, .yaml or .yml decides the language; otherwise the content does. JSON is read as YAML. The \
 files have at most 64 MiB together. They and the files of schemas are UTF-8, or UTF-16 with a byte order mark. A \
@@ -104,13 +108,13 @@ need their own prefix, such as `dlq.shop.`. These objects stay:
     - a queue of the file; it loses only its progress in topics that the file does not list
     - the offsets of other groups; only their settings are removed
     - subjects that are read-only or referred to; others are only marked as deleted
-    - your own user, and the ACLs that allow something to it
+    - your own user and roles, your membership in them, and the ACLs that allow something to them
     - with allow.everyone.if.no.acl.found, the last ACLs of a resource
 
 Without --yes, the objects that running applications use stay too:
 
     - queues, because the cluster does not know their waiting workers, and their topics
-    - a group with members, its topics, and the users and ACLs that let the members read
+    - a group with members, its topics, and the users, roles and ACLs that let the members read
     - the subjects TOPIC-key and TOPIC-value of a topic that stays
     - the quotas of such users, and the ACLs that deny something to them or on such topics and groups
 
@@ -159,6 +163,7 @@ pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Fa
     }
     report::print_file_warnings(&file, out);
     if args.check {
+        roles::check(&file.roles)?;
         let document = json!({ "file": name, "valid": true, "warnings": file.warnings });
         return out.show(&document, || format!("{name} is valid"));
     }

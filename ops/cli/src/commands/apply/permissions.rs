@@ -1,8 +1,8 @@
 //! The permissions that a plan needs. They are all checked before the first change.
 
-use super::acls;
 use super::execute::Operation;
 use super::plan::{Change, Plan};
+use super::{acls, roles};
 use crate::exit::{Exit, Failure};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,11 +17,12 @@ use strandline_metadata::registry;
 pub struct Requester {
     pub principal: String,
     pub host: String,
+    pub roles: Vec<String>,
 }
 
 impl From<WhoAmI> for Requester {
     fn from(client: WhoAmI) -> Requester {
-        Requester { principal: client.principal, host: client.host }
+        Requester { principal: client.principal, host: client.host, roles: client.roles }
     }
 }
 
@@ -102,7 +103,7 @@ pub fn denies(rule: &AccessRule, user: &Requester, permission: &Permission) -> b
 }
 
 fn concerns(rule: &AccessRule, user: &Requester, permission: &Permission) -> bool {
-    (rule.principal == user.principal || rule.principal == acls::EVERYBODY)
+    (roles::is_own(&rule.principal, user) || rule.principal == acls::EVERYBODY)
         && (rule.host == "*" || is_same_address(&rule.host, &user.host))
         && acls::applies_to(rule, permission.resource, &permission.name)
 }
@@ -168,6 +169,8 @@ fn needed(change: &Change) -> Vec<Permission> {
         Operation::AddUser { .. }
         | Operation::SetPassword { .. }
         | Operation::RemoveUser
+        | Operation::PutRole(_)
+        | Operation::RemoveRole
         | Operation::AddAcls(_)
         | Operation::RemoveAcls(_) => needed.push(Permission::on_cluster(Alter)),
     }

@@ -3,9 +3,10 @@
 use super::declaration::{Declaration, Prefixes};
 use super::document::Location;
 use super::execute::Operation;
+use super::permissions::Requester;
 use super::state::{ClusterState, Section, TopicDetail};
 use super::usage::Usage;
-use super::{acls, cluster_settings, groups, hidden, permissions, quotas, schemas, topics, users};
+use super::{acls, cluster_settings, groups, hidden, permissions, quotas, roles, schemas, topics, users};
 use crate::exit::{Exit, Failure};
 use futures::future::LocalBoxFuture;
 use std::collections::BTreeSet;
@@ -71,6 +72,7 @@ impl Plan {
             quotas::plan(comparison, &mut plan);
             users::plan(comparison, &mut plan).await?;
             acls::plan(comparison, &mut plan).await?;
+            roles::plan(comparison, &mut plan).await?;
 
             // Nothing is deleted before its replacement exists.
             if !options.pruned.is_empty() {
@@ -78,6 +80,7 @@ impl Plan {
             }
             groups::note_repeated_jobs(comparison, &mut plan);
             users::note_remaining_acls(comparison, &mut plan);
+            roles::note_remaining_members(comparison, &mut plan);
             permissions::check(&client.admin(), &mut plan).await?;
             Ok(plan)
         })
@@ -98,15 +101,16 @@ impl Plan {
             self.warnings.push(format!("{objects} are not pruned"));
         }
 
-        let own_principal = admin.who_am_i().await?.principal;
+        let me = &Requester::from(admin.who_am_i().await?);
         let usage =
             &if options.is_confirmed { Usage::default() } else { Usage::read(admin, cluster).await? };
         groups::prune(comparison, usage, self).await?;
         topics::prune(comparison, usage, self).await?;
         schemas::prune(comparison, registry, self);
-        users::prune(comparison, usage, &own_principal, self);
+        users::prune(comparison, usage, &me.principal, self);
+        roles::prune(comparison, usage, me, self);
         quotas::prune(comparison, self);
-        acls::prune(comparison, usage, &own_principal, self).await
+        acls::prune(comparison, usage, me, self).await
     }
 
     /// Notes that an object in use stays.
@@ -154,9 +158,10 @@ async fn read_cluster(
 fn is_needed(file: &Declaration, pruned: &Prefixes, section: Section) -> bool {
     match section {
         Section::ClusterSettings => declares(file, section),
-        // The notes on users and on ACLs refer to each other. One permission lists both.
-        Section::Users | Section::Acls => {
-            declares(file, Section::Users) || declares(file, Section::Acls) || !pruned.is_empty()
+        // The notes on users, roles and ACLs refer to each other. One permission lists all three.
+        Section::Users | Section::Roles | Section::Acls => {
+            let related = [Section::Users, Section::Roles, Section::Acls];
+            related.into_iter().any(|section| declares(file, section)) || !pruned.is_empty()
         }
         _ => declares(file, section) || !pruned.is_empty(),
     }
@@ -168,6 +173,7 @@ fn declares(file: &Declaration, section: Section) -> bool {
         Section::Groups => !file.groups.is_empty(),
         Section::Schemas => !file.subjects.is_empty(),
         Section::Users => !file.users.is_empty(),
+        Section::Roles => !file.roles.is_empty(),
         Section::Acls => !file.acls.is_empty(),
         Section::Quotas => !file.quotas.is_empty(),
     }

@@ -10,7 +10,7 @@ use strandline_client::AclOperation::{Alter, DescribeConfigs};
 use strandline_client::queue::QueueListing;
 use strandline_client::{
     AccessFilter, AccessRule, Admin, Client, Error, ErrorCode, ErrorKind, Permission, Quota, Reason,
-    ResourceType, TopicDescription, TopicReplication,
+    ResourceType, Role, TopicDescription, TopicReplication,
 };
 use strandline_metadata::configs::{self, NodeDefault};
 use strandline_metadata::registry::Subject;
@@ -22,16 +22,18 @@ pub enum Section {
     Groups,
     Schemas,
     Users,
+    Roles,
     Acls,
     Quotas,
 }
 
 impl Section {
-    pub const ALL: [Section; 6] = [
+    pub const ALL: [Section; 7] = [
         Section::ClusterSettings,
         Section::Groups,
         Section::Schemas,
         Section::Users,
+        Section::Roles,
         Section::Acls,
         Section::Quotas,
     ];
@@ -43,6 +45,7 @@ impl Section {
             Section::Groups => "queues",
             Section::Schemas => "schemas",
             Section::Users => "users",
+            Section::Roles => "roles",
             Section::Acls => "ACLs",
             Section::Quotas => "quotas",
         }
@@ -70,6 +73,7 @@ pub struct ClusterState {
     pub group_settings: BTreeMap<String, Settings>,
     pub registry: Registry,
     pub users: BTreeSet<String>,
+    pub roles: BTreeMap<String, Role>,
     pub acls: BTreeSet<AccessRule>,
     pub quotas: Vec<Quota>,
     /// The sections that the user may not list, or that the nodes' release lacks.
@@ -132,6 +136,10 @@ impl ClusterState {
             Section::Schemas => self.registry = Registry::read(&client.schemas()).await?,
             Section::Users => {
                 self.users = admin.list_users().await?.into_iter().map(|user| user.name).collect()
+            }
+            Section::Roles => {
+                let roles = admin.list_roles().await?;
+                self.roles = roles.into_iter().map(|role| (role.name.clone(), role)).collect();
             }
             Section::Acls => {
                 self.acls = admin.list_access_rules(&AccessFilter::default()).await?.into_iter().collect()

@@ -3,6 +3,7 @@
 
 use super::REQUESTS_AT_ONCE;
 use super::acls::{EVERYBODY, applies_to};
+use super::roles;
 use super::state::ClusterState;
 use futures::stream::{self, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,8 @@ impl Usage {
                 continue;
             }
             let rules = cluster.acls.iter().filter(|rule| lets_read(rule, ResourceType::Group, group));
-            usage.principals.insert(group.clone(), rules.map(|rule| rule.principal.clone()).collect());
+            let admitted = rules.map(|rule| rule.principal.clone()).collect();
+            usage.principals.insert(group.clone(), roles::with_related(cluster, admitted));
         }
         Ok(usage)
     }

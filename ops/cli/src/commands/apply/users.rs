@@ -7,6 +7,7 @@ use super::execute::Operation;
 use super::plan::{Action, Change, Comparison, Plan};
 use super::state::ClusterState;
 use super::usage::Usage;
+use crate::commands::role;
 use crate::exit::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env::{self, VarError};
@@ -232,7 +233,7 @@ pub fn prune(comparison: &Comparison<'_>, usage: &Usage, own_principal: &str, pl
     }
 }
 
-/// Adds the ACLs that a removed user leaves behind, and those that a new user gets although the file lacks them.
+/// Adds the ACLs that a removed user or role leaves behind, and those that a new one gets although the file lacks them.
 pub fn note_remaining_acls(comparison: &Comparison<'_>, plan: &mut Plan) {
     let &Comparison { file, cluster, .. } = comparison;
     let mut remaining: BTreeSet<&AccessRule> = cluster.acls.iter().chain(file.acls.keys()).collect();
@@ -247,8 +248,14 @@ pub fn note_remaining_acls(comparison: &Comparison<'_>, plan: &mut Plan) {
     for rule in remaining {
         by_principal.entry(&rule.principal).or_default().push(rule);
     }
-    for change in plan.changes.iter_mut().filter(|change| change.kind == "user") {
-        let Some(rules) = by_principal.get(format!("User:{}", change.name).as_str()) else { continue };
+    for change in &mut plan.changes {
+        let kind = change.kind;
+        let principal = match kind {
+            "user" => format!("User:{}", change.name),
+            "role" => role::principal(&change.name),
+            _ => continue,
+        };
+        let Some(rules) = by_principal.get(principal.as_str()) else { continue };
         let rules = rules.iter().copied();
         match change.action {
             Action::Create => {
@@ -258,7 +265,7 @@ pub fn note_remaining_acls(comparison: &Comparison<'_>, plan: &mut Plan) {
             }
             Action::Delete => {
                 for acl in acls::describe_all(rules) {
-                    change.details.push(format!("Leaves the ACL `{acl}` to the next user of this name."));
+                    change.details.push(format!("Leaves the ACL `{acl}` to the next {kind} of this name."));
                 }
             }
             Action::Alter => {}

@@ -77,7 +77,7 @@ pub struct RestoreArgs {
 #[derive(Clone, Debug, clap::Args)]
 struct SelectionArgs {
     /// Only this topic, with the offsets that groups have committed for it; may be repeated. Schemas, quotas,
-    /// users, ACLs and settings are left out then
+    /// users, roles, ACLs and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
     /// Leave out the hashes of the users' passwords
@@ -257,6 +257,7 @@ fn summary(Report { manifest, warnings, .. }: &Report, directory: &Path) -> (Val
     let groups = manifest.groups.len();
     let quotas = manifest.quotas.len();
     let users = manifest.access.users.len();
+    let roles = manifest.access.roles.len();
     let rules = manifest.access.rules.len() + manifest.access.subject_rules.len();
     let settings = manifest.settings.len();
     let schemas = manifest.schemas.as_ref().map_or(0, |schemas| schemas.versions);
@@ -265,11 +266,11 @@ fn summary(Report { manifest, warnings, .. }: &Report, directory: &Path) -> (Val
         "directory": directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
         "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "users": users, "access_rules": rules,
         "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "schema_versions": schemas,
-        "queues": queues, "warnings": warnings,
+        "queues": queues, "roles": roles, "warnings": warnings,
     });
     let text = format!(
         "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, ACLs: {rules}, \
-         settings: {settings}, schema versions: {schemas}, queues: {queues}",
+         settings: {settings}, schema versions: {schemas}, queues: {queues}, roles: {roles}",
         grouped(records),
         human_bytes(bytes as f64)
     );
