@@ -620,6 +620,7 @@ groups:
 # - upgrade-not-finished: the operator decides how long a rollback stays possible
 # - node-replaced: the cluster has mended the loss, and StrandlineNodeDown has fired before
 # - orphaned-files: they only take space, which StrandlineDiskNearlyFull watches
+# - user-names-may-be-editable: the metrics do not contain settings
 # - clients-slowed: quotas and short waits work as intended
 # - group-without-members: that is normal for batch jobs; StrandlineGroupLagGrows and StrandlineGroupMissedRecords watch the effects
 # - jobs-held-back: that is normal with ordering by key; StrandlineQueueBlocked fires when it stops a partition
