@@ -5,7 +5,7 @@ use super::document::{Fields, Location, Node, TableBuilder};
 use super::execute::Operation;
 use super::permissions::Requester;
 use super::plan::{Action, Change, Comparison, Plan, SparedObject};
-use super::roles;
+use super::roles::{self, Roles};
 use super::state::ClusterState;
 use super::usage::Usage;
 use crate::commands::acl::{short_principal, unknown_user_note};
@@ -208,12 +208,24 @@ pub async fn prune(
     let mut remaining: Vec<&AccessRule> = file.acls.keys().collect();
     remaining.extend(cluster.acls.iter().filter(|rule| !is_within(rule, pruned)));
     surplus.sort_by_key(|rules| !rules[0].allow);
+    let roles = &roles::after(cluster, &plan.changes);
     // The principals of the spared rules that allow something.
     let mut still_allowed = Vec::new();
+    // The rules that stay for the caller's roles, and so for their other members.
+    let mut of_own_roles = Vec::new();
     for rules in surplus {
         let name = describe(&rules);
         if rules[0].allow && roles::is_own(&rules[0].principal, me) {
             plan.warnings.push(format!("the ACL `{name}` is not pruned, because this run may need it"));
+            if role::named_by(&rules[0].principal).is_some() {
+                of_own_roles.push(rules[0].clone());
+            }
+        } else if let Some(kept) = of_own_roles.iter().find(|kept| limits(roles, &rules[0], kept)) {
+            plan.warnings.push(format!(
+                "the ACL `{name}` is not pruned, because it limits an ACL of {} that stays; declare that ACL, or use \
+                 `strandline acl remove`",
+                kept.principal
+            ));
         } else if allows_everyone && !remaining.iter().any(|other| covers(other, &rules[0])) {
             plan.warnings.push(format!(
                 "the ACL `{name}` is not pruned, because its resource would be open to everybody \
@@ -222,8 +234,8 @@ pub async fn prune(
         } else if let Some(group) = rules.iter().find_map(|rule| usage.dependent_of(rule)) {
             plan.spare("acl", &name, format_args!("the members of group {group} may need it"));
             still_allowed.push(rules[0].principal.clone());
-        } else if limits_spared_access(&rules[0], &still_allowed, &plan.spared) {
-            plan.spare("acl", &name, "it limits a user, an ACL, a topic or a group that stays");
+        } else if limits_spared_access(roles, &rules[0], &still_allowed, &plan.spared) {
+            plan.spare("acl", &name, "it limits a user, a role, an ACL, a topic or a group that stays");
         } else {
             plan.changes.push(Change::new(Action::Delete, "acl", &name, Operation::RemoveAcls(rules)));
         }
@@ -233,20 +245,40 @@ pub async fn prune(
 
 /// Whether removing the rule would give access that neither the cluster nor the file gives, because other objects
 /// are spared.
-fn limits_spared_access(rule: &AccessRule, still_allowed: &[String], spared: &[SparedObject]) -> bool {
+fn limits_spared_access(
+    roles: &Roles,
+    rule: &AccessRule,
+    still_allowed: &[String],
+    spared: &[SparedObject],
+) -> bool {
     if rule.allow {
         return false;
     }
-    let shares_users = |principal: &str| {
-        rule.principal == principal || rule.principal == EVERYBODY || principal == EVERYBODY
-    };
     let is_limited = |object: &SparedObject| match object.kind {
-        "user" => shares_users(&format!("User:{}", object.name)),
+        "user" => shares_users(roles, rule, &format!("User:{}", object.name)),
+        "role" => shares_users(roles, rule, &role::principal(&object.name)),
         "topic" => applies_to(rule, ResourceType::Topic, &object.name),
         "queue" | "group" => applies_to(rule, ResourceType::Group, &object.name),
         _ => false,
     };
-    still_allowed.iter().any(|principal| shares_users(principal)) || spared.iter().any(is_limited)
+    still_allowed.iter().any(|principal| shares_users(roles, rule, principal))
+        || spared.iter().any(is_limited)
+}
+
+/// Whether a rule may deny something that `allowing` allows.
+fn limits(roles: &Roles, rule: &AccessRule, allowing: &AccessRule) -> bool {
+    let shares_names = covers(rule, allowing) || covers(allowing, rule);
+    !rule.allow && shares_names && shares_users(roles, rule, &allowing.principal)
+}
+
+/// Whether a rule for users may apply to a client that has this principal.
+fn shares_users(roles: &Roles, rule: &AccessRule, principal: &str) -> bool {
+    if rule.principal == principal || rule.principal == EVERYBODY || principal == EVERYBODY {
+        return true;
+    }
+    let Some(role) = role::named_by(principal).and_then(|name| roles.get(name)) else { return false };
+    // Anybody may be in a provider's group.
+    role.users.contains(user(rule)) || !role.provider_groups.is_empty()
 }
 
 /// Whether a node opens the resources without ACLs to all users.

@@ -22,13 +22,13 @@ mod notation;
 mod permissions;
 mod plan;
 mod quotas;
-#[cfg(test)]
-mod tests;
 mod report;
 mod roles;
 mod schemas;
 mod settings;
 mod state;
+#[cfg(test)]
+mod tests;
 mod topics;
 mod usage;
 mod users;
@@ -109,6 +109,7 @@ need their own prefix, such as `dlq.shop.`. These objects stay:
     - the offsets of other groups; only their settings are removed
     - subjects that are read-only or referred to; others are only marked as deleted
     - your own user and roles, your membership in them, and the ACLs that allow something to them
+    - the ACLs that deny a part of that to a possible member of your roles
     - with allow.everyone.if.no.acl.found, the last ACLs of a resource
 
 Without --yes, the objects that running applications use stay too:
@@ -116,7 +117,8 @@ Without --yes, the objects that running applications use stay too:
     - queues, because the cluster does not know their waiting workers, and their topics
     - a group with members, its topics, and the users, roles and ACLs that let the members read
     - the subjects TOPIC-key and TOPIC-value of a topic that stays
-    - the quotas of such users, and the ACLs that deny something to them or on such topics and groups
+    - the quotas of such users
+    - the ACLs that deny something to such users, to possible members of such roles, or on such topics and groups
 
 Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or a permission or --yes is missing, \
 and with 8 if --dry-run finds differences, also in objects in use, or may not compare everything.")]

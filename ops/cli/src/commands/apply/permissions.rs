@@ -50,7 +50,10 @@ pub async fn check(admin: &Admin, plan: &mut Plan) -> Result<(), Failure> {
         missing.retain(|permission| permission.operation != Create);
     }
     if !missing.is_empty() {
-        let user = Requester::from(admin.who_am_i().await?);
+        let mut me = admin.who_am_i().await?;
+        // Roles change before any ACL that allows something is added.
+        me.roles.extend(roles::joined(&plan.changes, &me));
+        let user = Requester::from(me);
         plan.obstacles.extend(obstacles(&plan.changes, missing, &user));
     }
     Ok(())

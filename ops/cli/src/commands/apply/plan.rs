@@ -102,8 +102,9 @@ impl Plan {
         }
 
         let me = &Requester::from(admin.who_am_i().await?);
+        let roles = &roles::after(cluster, &self.changes);
         let usage =
-            &if options.is_confirmed { Usage::default() } else { Usage::read(admin, cluster).await? };
+            &if options.is_confirmed { Usage::default() } else { Usage::read(admin, cluster, roles).await? };
         groups::prune(comparison, usage, self).await?;
         topics::prune(comparison, usage, self).await?;
         schemas::prune(comparison, registry, self);

@@ -14,6 +14,9 @@ use strandline_client::{Role, WhoAmI};
 use strandline_metadata::roles::{RoleMembers, check_role_name};
 use strandline_metadata::version::ROLES_SINCE;
 
+/// Roles by their names.
+pub type Roles = BTreeMap<String, Role>;
+
 /// A role of the file.
 pub struct DeclaredRole {
     location: Location,
@@ -133,18 +136,25 @@ async fn check_version(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(
 /// Adds the members of `current` through which the caller has the role, if it would lose the role otherwise. Returns
 /// whether it has added any.
 fn keep_own_membership(current: &Role, wanted: &mut Role, me: &WhoAmI) -> bool {
-    let own_name = me.principal.strip_prefix("User:").unwrap_or(&me.principal);
-    let own_groups: BTreeSet<String> = me.provider_groups.iter().cloned().collect();
-    let stays = wanted.users.contains(own_name) || !wanted.provider_groups.is_disjoint(&own_groups);
-    if stays || !me.roles.contains(&current.name) {
+    if is_member(wanted, me) || !me.roles.contains(&current.name) {
         return false;
     }
-    if current.users.contains(own_name) {
-        wanted.users.insert(own_name.to_owned());
+    if current.users.contains(own_name(me)) {
+        wanted.users.insert(own_name(me).to_owned());
     } else {
-        wanted.provider_groups.extend(current.provider_groups.intersection(&own_groups).cloned());
+        let own_groups = me.provider_groups.iter().filter(|group| current.provider_groups.contains(*group));
+        wanted.provider_groups.extend(own_groups.cloned());
     }
     true
+}
+
+fn is_member(role: &Role, me: &WhoAmI) -> bool {
+    let mut own_groups = me.provider_groups.iter().chain(&me.unmatched_groups);
+    role.users.contains(own_name(me)) || own_groups.any(|group| role.provider_groups.contains(group))
+}
+
+fn own_name(me: &WhoAmI) -> &str {
+    me.principal.strip_prefix("User:").unwrap_or(&me.principal)
 }
 
 fn describe_members(current: &Role, wanted: &Role) -> Vec<String> {
@@ -184,16 +194,42 @@ pub fn is_own(principal: &str, me: &Requester) -> bool {
         || named_by(principal).is_some_and(|name| me.roles.iter().any(|own| own == name))
 }
 
+/// Returns the roles as the changes leave them.
+pub fn after(cluster: &ClusterState, changes: &[Change]) -> Roles {
+    let mut roles = cluster.roles.clone();
+    for change in changes {
+        match &change.operation {
+            Operation::PutRole(role) => drop(roles.insert(change.name.clone(), role.clone())),
+            Operation::RemoveRole => drop(roles.remove(&change.name)),
+            _ => {}
+        }
+    }
+    roles
+}
+
+/// Returns the roles into which the changes put the caller.
+pub fn joined(changes: &[Change], me: &WhoAmI) -> Vec<String> {
+    let mut names = Vec::new();
+    for change in changes {
+        if let Operation::PutRole(role) = &change.operation
+            && is_member(role, me)
+        {
+            names.push(role.name.clone());
+        }
+    }
+    names
+}
+
 /// Adds the users of the roles among `principals`, and all roles that share a member with the principals. One client
 /// may hold its permissions through several of them.
-pub fn with_related(cluster: &ClusterState, mut principals: BTreeSet<String>) -> BTreeSet<String> {
+pub fn with_related(roles: &Roles, mut principals: BTreeSet<String>) -> BTreeSet<String> {
     let mut groups = BTreeSet::new();
-    let named: Vec<&Role> = principals.iter().filter_map(|it| cluster.roles.get(named_by(it)?)).collect();
+    let named: Vec<&Role> = principals.iter().filter_map(|it| roles.get(named_by(it)?)).collect();
     for role in named {
         principals.extend(role.users.iter().map(|user| format!("User:{user}")));
         groups.extend(&role.provider_groups);
     }
-    for role in cluster.roles.values() {
+    for role in roles.values() {
         let shares_user = role.users.iter().any(|user| principals.contains(&format!("User:{user}")));
         if shares_user || role.provider_groups.iter().any(|group| groups.contains(group)) {
             principals.insert(principal(&role.name));
@@ -205,14 +241,7 @@ pub fn with_related(cluster: &ClusterState, mut principals: BTreeSet<String>) ->
 /// Adds the roles that keep the name of a removed user, and those that a new user gets although the file lacks them.
 pub fn note_remaining_members(comparison: &Comparison<'_>, plan: &mut Plan) {
     let &Comparison { file, cluster, .. } = comparison;
-    let mut remaining = cluster.roles.clone();
-    for change in &plan.changes {
-        match &change.operation {
-            Operation::PutRole(role) => drop(remaining.insert(change.name.clone(), role.clone())),
-            Operation::RemoveRole => drop(remaining.remove(&change.name)),
-            _ => {}
-        }
-    }
+    let remaining = after(cluster, &plan.changes);
     for change in plan.changes.iter_mut().filter(|change| change.kind == "user") {
         for (name, _) in remaining.iter().filter(|(_, role)| role.users.contains(&change.name)) {
             if change.action == Action::Delete {

@@ -3,7 +3,7 @@
 
 use super::REQUESTS_AT_ONCE;
 use super::acls::{EVERYBODY, applies_to};
-use super::roles;
+use super::roles::{self, Roles};
 use super::state::ClusterState;
 use futures::stream::{self, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +20,8 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Reads the groups that the user may describe.
-    pub async fn read(admin: &Admin, cluster: &ClusterState) -> Result<Usage, Error> {
+    /// Reads the groups that the user may describe. `roles` have the members that the run gives them.
+    pub async fn read(admin: &Admin, cluster: &ClusterState, roles: &Roles) -> Result<Usage, Error> {
         let mut usage = Usage::default();
         for (name, queue) in &cluster.queues {
             usage.topics.insert(name.clone(), queue.topics.iter().cloned().collect());
@@ -47,7 +47,7 @@ impl Usage {
             }
             let rules = cluster.acls.iter().filter(|rule| lets_read(rule, ResourceType::Group, group));
             let admitted = rules.map(|rule| rule.principal.clone()).collect();
-            usage.principals.insert(group.clone(), roles::with_related(cluster, admitted));
+            usage.principals.insert(group.clone(), roles::with_related(roles, admitted));
         }
         Ok(usage)
     }
