@@ -12,6 +12,9 @@ const ELSEWHERE: &[(&[&str], &str, &str)] = &[
     (&["cluster"], "add-node", ADD_NODE),
     (&["cluster"], "add", ADD_NODE),
     (&["cluster"], "join", ADD_NODE),
+    (&["role"], "create", "use `strandline role add NAME`"),
+    (&["role"], "delete", "use `strandline role remove NAME`"),
+    (&["role"], "--group", "name a group of the identity provider with --provider-group"),
 ];
 const ADD_NODE: &str = "to add a node, start it with `strandline serve --join HOST:PORT`";
 

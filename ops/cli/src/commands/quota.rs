@@ -1,6 +1,6 @@
 //! `strandline quota`.
 
-use super::connect;
+use super::{connect, role};
 use crate::cli::{Global, parse_size};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, human_bytes};
@@ -161,7 +161,9 @@ async fn set(quota: &Quota, admin: &Admin, out: Output) -> Result<(), Failure> {
 
 /// Only notes depend on these calls, so their failures are ignored.
 async fn remark_if_without_effect(user: &str, admin: &Admin, out: Output) {
-    if admin.who_am_i().await.is_ok_and(|me| !me.login_required) {
+    if role::named_by(user).is_some() {
+        out.remark(&format!("note: roles have no quotas; this one limits only a user who is named {user}"));
+    } else if admin.who_am_i().await.is_ok_and(|me| !me.login_required) {
         out.remark(&format!(
             "note: clients need not authenticate, and are then the user {ANONYMOUS}; limit them with --client-id or \
              --default-user"

@@ -147,13 +147,14 @@ async fn add(admin: &Admin, members: &Role, out: Output) -> Result<(), Failure> 
     role.provider_groups.extend(members.provider_groups.iter().cloned());
     let mut document = document(&role);
     document["created"] = is_new.into();
-    let members = member_counts(&role);
+    let counts = member_counts(&role);
     let text = if is_new {
-        format!("created role {name} with {members}")
+        format!("created role {name} with {counts}")
     } else {
-        format!("role {name} has {members}")
+        format!("role {name} has {counts}")
     };
     out.show(&document, || text)?;
+    remark_on_unknown_users(admin, members, out).await;
 
     // Only a note depends on this.
     let Ok(rules) = rules_of(admin, name).await else { return Ok(()) };
@@ -170,6 +171,19 @@ async fn add(admin: &Admin, members: &Role, out: Output) -> Result<(), Failure> 
         ));
     }
     Ok(())
+}
+
+/// Notes the members that have no password, because their names may be misspelled.
+async fn remark_on_unknown_users(admin: &Admin, members: &Role, out: Output) {
+    let Ok(known) = admin.list_users().await else { return };
+    for user in &members.users {
+        if !known.iter().any(|known| known.name == *user) {
+            out.remark(&format!(
+                "note: no user {user} has a password; the role is for anyone who authenticates under this name with a \
+                 certificate, a token or single sign-on"
+            ));
+        }
+    }
 }
 
 async fn remove_members(admin: &Admin, members: &Role, out: Output) -> Result<(), Failure> {
@@ -257,6 +271,17 @@ pub fn unknown_role_note(name: &str) -> String {
 pub async fn naming_user(admin: &Admin, user: &str) -> Result<Vec<String>, Error> {
     let roles = admin.list_roles().await?;
     Ok(roles.into_iter().filter(|role| role.users.contains(user)).map(|role| role.name).collect())
+}
+
+/// Notes the roles that name a user, because a list of its own ACLs is then not all that it may do.
+pub async fn remark_on_roles_of(admin: &Admin, user: &str, out: Output) {
+    let roles = naming_user(admin, user).await.unwrap_or_default();
+    if !roles.is_empty() {
+        out.remark(&format!(
+            "note: {user} also has the ACLs of its roles: {}; `strandline role describe ROLE` shows them",
+            printable(&list(&roles))
+        ));
+    }
 }
 
 /// The roles of a user that was removed.

@@ -51,7 +51,10 @@ fn a_role_gives_its_members_its_acls_until_they_or_it_are_removed() {
     assert!(!sees_topic());
     let created = run(&cluster, "role add pay --user User:alice --provider-group /a,b", 0);
     assert_says(&created, &["created role pay", "gets 2 ACLs that existed"]);
-    assert!(sees_topic());
+    assert!(sees_topic() && !created.contains("has a password"), "{created}");
+    assert_says(&run(&cluster, "acl list --user alice", 0), &["also has the ACLs of its roles: pay"]);
+    assert_says(&run(&cluster, "role add pay --user bob", 0), &["no user bob has a password"]);
+    assert_says(&run(&cluster, "role add pay --group /b", 2), &["--provider-group"]);
     assert_eq!(document(&cluster, "role add pay --user bob --user carol")["created"], false);
     assert_eq!(document(&cluster, "role list"), json!([role("pay", &["alice", "bob", "carol"], &["/a,b"])]));
     assert_says(&run(&cluster, "role describe pay", 0), &["alice,bob,carol", "read", "subject", "pay.*"]);
@@ -78,6 +81,8 @@ fn a_role_is_not_taken_for_a_user_and_is_denied_nothing() {
     assert_says(&run(&cluster, "acl add --role x --topic t --allow read --deny write", 2), &["cannot deny"]);
     assert_says(&run(&cluster, "role add x --user Role:y", 2), &["no other roles"]);
     assert_says(&run(&cluster, "acl list --user Role:x", 0), &["for the role, write --role"]);
+    let quota = run(&cluster, "quota set --user Role:x --producer-byte-rate 1MB", 0);
+    assert_says(&quota, &["roles have no quotas"]);
     for (file, says) in [
         ("acls: [{user: 'Role:x', topic: t, allow: read}]", "write `role`"),
         ("acls: [{role: x, topic: t, deny: read}]", "cannot deny"),
@@ -185,6 +190,18 @@ fn prune_spares_the_callers_own_roles_and_membership() {
 }
 
 #[test]
+fn a_caller_moves_its_role_to_another_of_its_groups_in_one_run() {
+    let provider = Provider::start();
+    let cluster = start_with_sign_on(&provider);
+    run(&cluster, "acl add --role pay --everything --allow all", 0);
+    let mut command = cluster.cli().command(&["apply", "-"]);
+    command.env("STRANDLINE_TOKEN", provider.session(&cluster.bootstrap(), "alice", &["/pay", "/finance"]));
+    let output = run_with_input(command, "roles: [{name: pay, provider_groups: [/finance]}]");
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(document(&cluster, "role list"), json!([role("pay", &[], &["/finance"])]));
+}
+
+#[test]
 fn prune_without_yes_spares_the_roles_of_a_running_consumer() {
     let cluster = SecuredNode::start();
     let objects = "
@@ -199,6 +216,72 @@ fn prune_without_yes_spares_the_roles_of_a_running_consumer() {
     wait_for("the consumer to get its partitions", || run(&cluster, "group list", 0).contains("Stable"));
     let said = apply(&cluster, "admin", "prefixes: [shop.]", &["--prune"], 0);
     assert_says(&said, &["delete role shop.unused", "made 1 change"]);
+}
+
+#[test]
+fn a_spared_role_keeps_the_denials_of_its_possible_members() {
+    let cluster = SecuredNode::start();
+    let objects = "
+        topics: [shop.a]
+        users: [{name: app, password_env: KNOWN}]
+        roles: [{name: shop.staff, users: [app, ann]}]
+        acls:
+          - {role: shop.staff, topic: shop.*, group: shop.g, allow: read}
+          - {user: ann, topic: shop.secret, deny: read}
+          - {user: bob, topic: shop.secret, deny: read}";
+    apply(&cluster, "admin", objects, &[], 0);
+    let mut consume = cluster.cli().command(&["consume", "shop.a", "--group", "shop.g"]);
+    consume.env("STRANDLINE_USER", "app").env("STRANDLINE_PASSWORD", PASSWORD);
+    let _consumer = Process(consume.stdout(Stdio::null()).spawn().unwrap());
+    wait_for("the consumer to get its partitions", || run(&cluster, "group list", 0).contains("Stable"));
+
+    let without_role =
+        "prefixes: [shop.]\nacls: [{role: shop.staff, topic: shop.*, group: shop.g, allow: read}]";
+    let without_acls = "prefixes: [shop.]\nroles: [{name: shop.staff, users: [app, ann]}]";
+    let ann_stays = "deny ann read on topic shop.secret is not pruned without --yes";
+    for file in [without_role, without_acls] {
+        let plan = apply(&cluster, "admin", file, &["--prune", "--dry-run"], 8);
+        assert_says(&plan, &[ann_stays, "delete acl deny bob"]);
+    }
+
+    // The cluster does not know who is in a provider's group.
+    run(&cluster, "role add shop.staff --provider-group /shop", 0);
+    let plan = apply(&cluster, "admin", without_role, &["--prune", "--dry-run"], 8);
+    assert_says(&plan, &["deny bob read on topic shop.secret is not pruned without --yes"]);
+
+    // The comparison at the end must not find more to prune than the plan.
+    apply(&cluster, "admin", "users: [{name: shop.old, password_env: KNOWN}]", &[], 0);
+    run(&cluster, "role add shop.staff --user shop.old", 0);
+    let only_app = "prefixes: [shop.]\nroles: [{name: shop.staff, users: [app]}]";
+    let said = apply(&cluster, "admin", only_app, &["--prune"], 0);
+    assert_says(&said, &["delete user shop.old", "delete acl deny ann", "delete acl deny bob"]);
+}
+
+#[test]
+fn an_acl_that_stays_for_the_callers_role_keeps_the_denials_of_other_members() {
+    let cluster = SecuredNode::start();
+    let objects = "
+        roles: [{name: staff, users: [admin, ann]}]
+        acls:
+          - {role: staff, topic: shop.eu.*, allow: read}
+          - {user: ann, topic: [shop.eu.secret, shop.us.secret], deny: read}
+          - {user: bob, topic: shop.eu.secret, deny: read}";
+    apply(&cluster, "admin", objects, &[], 0);
+    let said = apply(&cluster, "admin", "prefixes: [shop.]", &["--prune", "--yes"], 0);
+    assert_says(&said, &["`deny ann read on topic shop.eu.secret` is not pruned", "made 2 changes"]);
+
+    let file = "prefixes: [shop.]\nacls: [{role: staff, topic: shop.eu.*, allow: read}]";
+    assert_says(&apply(&cluster, "admin", file, &["--prune"], 0), &["delete acl deny ann"]);
+}
+
+#[test]
+fn a_plan_counts_on_the_acls_of_a_role_that_it_gives_to_the_caller() {
+    let cluster = SecuredNode::start();
+    cluster.add_user("job", PASSWORD);
+    run(&cluster, "acl add --user job --cluster --allow all", 0);
+    let file = "topics: [a]\nroles: [{name: jobs, users: [job]}]\nacls: [{role: jobs, topic: a, allow: all}]";
+    assert_says(&apply(&cluster, "job", &file.replace("[job]", "[other]"), &[], 6), &["lacks describe"]);
+    apply(&cluster, "job", file, &[], 0);
 }
 
 #[test]

@@ -351,7 +351,11 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
     match command {
         AclCommand::List { who, what } => {
             let admin = connect(&global).await?.admin();
-            show(filters(&who, &what, true).list(&admin).await?, out)
+            show(filters(&who, &what, true).list(&admin).await?, out)?;
+            if let Some(user) = &who.user {
+                role::remark_on_roles_of(&admin, user.strip_prefix("User:").unwrap_or(user), out).await;
+            }
+            Ok(())
         }
         AclCommand::Add { who, what, rights } => {
             check_host(who.host.as_deref())?;
