@@ -14,6 +14,7 @@ use crate::exit::Failure;
 use std::collections::BTreeMap;
 use strandline_client::{AccessRule, AclOperation, Client, ResourceType};
 use strandline_metadata::access::{self, MAX_ACLS};
+use strandline_metadata::roles::check_role_name;
 
 /// The principal that stands for all.
 pub const EVERYBODY: &str = "User:*";
@@ -95,7 +96,10 @@ fn read_principal(fields: &Fields) -> Result<String, Failure> {
     if let Some(denied) = fields.items("deny").first() {
         return Err(denied.location.mistake(role::ONLY_ALLOWS).hint("deny it to single users"));
     }
-    Ok(role::principal(role::bare_name(name.text()?)))
+    // No release has stored an ACL for a role with an invalid name, so this is more than a warning of `check`.
+    let role_name = role::bare_name(name.text()?);
+    check_role_name(role_name).map_err(|rejection| name.location.rejected(rejection))?;
+    Ok(role::principal(role_name))
 }
 
 /// Returns a rule without a principal for each resource of an entry.
