@@ -19,8 +19,10 @@ from .speed import patience
 
 PASSWORD = "correct-horse"
 PROVIDER_GROUP = "/eng/pay"
-# Every refusal of a new feature must name the version that it needs.
+# A new node that refuses a new feature must name the version that it needs.
 VERSION_NEEDED = "metadata version 15"
+# An old node knows neither the methods nor the principal of roles.
+OLD_REFUSALS = ("it runs an older release", "a principal is written User:NAME")
 
 # Requests by name: method, path and body.
 REQUESTS = {
@@ -113,7 +115,9 @@ class Logins:
                 expect_allowed(gateway, login, OF_EVERYBODY)
         self.expect_refusal("role", "add", "payments", "--user", "bob")
         self.expect_refusal("acl", "add", "--role", "payments", "--topic", "pay", "--allow", "read")
-        self.expect_refusal("user", "logout", "ann")
+        # A logout without a session writes nothing, so the old program can still read the metadata.
+        logout = self.try_new("user", "logout", "ann")
+        assert "has no session" in logout.stdout + logout.stderr or self.is_refused(logout), logout
         roles = self.run_new("role", "list")
         assert "payments" not in roles, roles
         rules = self.cluster.cli("acl", "list")
@@ -194,7 +198,14 @@ class Logins:
 
     def expect_refusal(self, *words: str) -> None:
         done = self.try_new(*words)
-        assert done.returncode != 0 and VERSION_NEEDED in done.stderr, f"{words}: {done.stdout}{done.stderr}"
+        assert self.is_refused(done), f"{words}: {done.stdout}{done.stderr}"
+
+    def is_refused(self, done: subprocess.CompletedProcess[str]) -> bool:
+        reasons = [VERSION_NEEDED, *OLD_REFUSALS] if self.has_old_node() else [VERSION_NEEDED]
+        return done.returncode != 0 and any(reason in done.stderr for reason in reasons)
+
+    def has_old_node(self) -> bool:
+        return any(Path(f"/proc/{server.pid}/exe").resolve() != self.new.resolve() for server in self.cluster.servers.values())
 
 
 def bearer(token: str) -> Headers:
