@@ -13,6 +13,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
+use strandline_kafka::RequestError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entrance {
@@ -20,7 +21,7 @@ pub enum Entrance {
     Grpc,
     NodeGateway,
     SeparateGateway,
-    /// The node's gateway, with the cookie of the login form.
+    /// The node's gateway, with the cookie of the login form or of single sign-on.
     Dashboard,
     Command,
 }
@@ -68,9 +69,19 @@ impl Observation {
     }
 }
 
+#[derive(Clone)]
 pub enum Secret {
-    Password { user: &'static str, password: &'static str },
+    Password {
+        user: &'static str,
+        password: &'static str,
+    },
     Token(String),
+    /// A session of single sign-on, and the browser's cookie with its token.
+    Session {
+        user: &'static str,
+        token: String,
+        cookie: String,
+    },
 }
 
 impl Secret {
@@ -80,22 +91,28 @@ impl Secret {
             Secret::Password { user, password } => {
                 format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
             }
-            Secret::Token(token) => format!("Bearer {token}"),
+            Secret::Token(token) | Secret::Session { token, .. } => format!("Bearer {token}"),
         }
     }
 
-    /// Logs in with the dashboard's form, and returns the cookies.
+    /// Returns the dashboard's cookies. Without a session, it logs in with the form.
     fn cookies(&self, gateway: &str) -> String {
         let form = match self {
             Secret::Password { user, password } => format!("user={user}&password={password}"),
             Secret::Token(token) => format!("user=&password={token}"),
+            Secret::Session { cookie, .. } => return cookie.clone(),
         };
         let response = http::request(gateway, "POST", "/login", &[], &form);
-        let lines = response.headers.iter().filter(|(name, _)| name == "set-cookie");
-        let cookies: Vec<&str> = lines.filter_map(|(_, line)| line.split(';').next()).collect();
+        let cookies = cookies_in(&response);
         assert!(!cookies.is_empty(), "the form refuses the login: {response:?}");
         cookies.join("; ")
     }
+}
+
+/// Returns the cookies that a response sets, each as `NAME=VALUE`.
+pub fn cookies_in(response: &http::Response) -> Vec<&str> {
+    let lines = response.headers.iter().filter(|(name, _)| name == "set-cookie");
+    lines.filter_map(|(_, line)| line.split(';').next()).collect()
 }
 
 pub struct Caller<'a> {
@@ -116,10 +133,36 @@ impl<'a> Caller<'a> {
 
     /// Continues with new credentials on the same connections.
     pub async fn log_in_again(&mut self, secret: Secret) {
-        self.kafka.log_in(&secret).await;
+        self.kafka.log_in(&secret).await.expect("the credentials are right");
         self.grpc.close_streams();
         self.cookies = secret.cookies(&self.site.cluster.http());
         self.secret = secret;
+    }
+
+    /// Continues with the same credentials on new connections.
+    pub async fn reconnect(&mut self) {
+        *self = Caller::connect(self.site, self.secret.clone()).await;
+    }
+
+    /// Like [`Caller::send`], for credentials that are no longer valid. The node ends their open streams and connections,
+    /// and refuses the next login.
+    pub async fn send_without_login(&mut self, entrance: Entrance, call: &Call) -> Observation {
+        if entrance == Entrance::Kafka {
+            return self.probe_kafka_login().await;
+        }
+        let found = self.send(entrance, call).await;
+        let has_stream_ended =
+            matches!(call, Call::Grpc { is_stream: true, .. }) && found.status == "Unavailable";
+        if has_stream_ended { self.send(entrance, call).await } else { found }
+    }
+
+    async fn probe_kafka_login(&self) -> Observation {
+        if self.kafka.is_served().await {
+            return Observation::new(true, "the connection stays open".to_owned(), "");
+        }
+        let login = Wire::open(&self.site.cluster).await.log_in(&self.secret).await;
+        let is_refused = matches!(login, Err(RequestError::LoginRefused(_)));
+        Observation::new(!is_refused, format!("a new login: {login:?}"), "")
     }
 
     pub async fn send(&mut self, entrance: Entrance, call: &Call) -> Observation {
@@ -171,7 +214,7 @@ impl<'a> Caller<'a> {
             Secret::Password { user, password } => {
                 command.env("STRANDLINE_USER", user).env("STRANDLINE_PASSWORD", password)
             }
-            Secret::Token(token) => command.env("STRANDLINE_TOKEN", token),
+            Secret::Token(token) | Secret::Session { token, .. } => command.env("STRANDLINE_TOKEN", token),
         };
         let output =
             command.args(words).current_dir(&directory).stdin(Stdio::null()).output().expect("it runs");

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, MetadataRequest};
 use kafka_protocol::protocol::Request;
 use std::fmt::Debug;
-use strandline_kafka::Connection;
 use strandline_kafka::requests::{create_topic, metadata_of};
 use strandline_kafka::sasl::Login;
+use strandline_kafka::{Connection, RequestError};
 use strandline_record::{BatchBuilder, Compression};
 
 /// Error codes of refused permissions on topics, groups, the cluster and transactional ids.
@@ -26,20 +26,31 @@ pub struct Wire {
 
 impl Wire {
     pub async fn connect(cluster: &SecuredNode, secret: &Secret) -> Wire {
-        let io = strandline_client::tcp_connector()(format!("127.0.0.1:{}", cluster.kafka)).await;
-        let connection = Connection::new(io.expect("the node listens"), "judge", tokio::spawn);
-        let wire = Wire { connection, response: String::new() };
-        wire.log_in(secret).await;
+        let wire = Wire::open(cluster).await;
+        wire.log_in(secret).await.expect("the credentials are right");
         wire
     }
 
+    /// Connects without a login.
+    pub async fn open(cluster: &SecuredNode) -> Wire {
+        let io = strandline_client::tcp_connector()(format!("127.0.0.1:{}", cluster.kafka)).await;
+        let connection = Connection::new(io.expect("the node listens"), "judge", tokio::spawn);
+        Wire { connection, response: String::new() }
+    }
+
     /// Authenticates, for the first time or again.
-    pub async fn log_in(&self, secret: &Secret) {
+    pub async fn log_in(&self, secret: &Secret) -> Result<(), RequestError> {
         let login = match secret {
             Secret::Password { user, password } => Login::Plain { user, password },
             Secret::Token(token) => Login::Token(token),
+            Secret::Session { user, token, .. } => Login::Plain { user, password: token },
         };
-        self.connection.log_in(&login, GUARD).await.expect("the credentials are right");
+        self.connection.log_in(&login, GUARD).await
+    }
+
+    /// Whether the node still responds on this connection.
+    pub async fn is_served(&self) -> bool {
+        self.connection.call(12, &metadata_of("t"), GUARD).await.is_ok()
     }
 
     /// Returns the keys of the requests that the node serves after a login.

@@ -3,7 +3,8 @@
 //! For random roles, ACLs and claims, people send every request of Kafka's protocol, gRPC and HTTP, and run commands.
 //! Each outcome must equal that of a *twin*: a user without roles, who has the ACLs that a naive model derives for the
 //! person. Where `requests.txt` names the permissions of a request, the model also judges the outcome itself. Between
-//! rounds, roles change and people lose groups, while their connections stay open.
+//! rounds, roles change and people lose groups, while their connections stay open. A session of single sign-on that
+//! has no role must be refused altogether.
 //!
 //! The quick tests send a sample of the requests. This sends all of them, in several worlds:
 //!
@@ -31,7 +32,7 @@ use site::Site;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Instant;
-use trial::{Counts, Rule};
+use trial::{Counts, Rule, Verdict};
 use world::{Claim, Login, Person, Round, World};
 
 /// The extent of one world.
@@ -55,7 +56,8 @@ async fn outcomes_follow_the_model() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outcomes_follow_the_model_where_resources_without_acls_are_open() {
-    judge_world(2, true, QUICK).await;
+    let counts = judge_world(2, true, QUICK).await;
+    assert!(counts.iter().all(|at| at.without_login > 0), "{counts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,6 +66,16 @@ async fn outcomes_of_all_requests_follow_the_model() {
     let seed: u64 = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     judge_world(seed, false, WHOLE).await;
     judge_world(seed.wrapping_add(1), true, WHOLE).await;
+}
+
+/// A random world may never allow a certain request. Here each one is allowed, and only because of a group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute; the step `roles` of .ci/steps/verdict runs it"]
+async fn a_group_gives_its_permissions_to_every_request() {
+    let site = Site::start(false).await;
+    let world = World::with_almighty_group();
+    let verdict = trial::run(&site, &world, &world, |_| true).await;
+    assert_no_findings(&verdict, "a group with every permission");
 }
 
 /// Draws a world, and fails on any wrong outcome. Returns the counts of each entrance.
@@ -75,15 +87,15 @@ async fn judge_world(seed: u64, is_open: bool, size: Size) -> Vec<Counts> {
     check_groups(&site, &mut people).await;
     let world = World::draw(&mut random, is_open, people, size.rounds);
     let verdict = trial::run(&site, &world, &world, |_| random.random_bool(size.share)).await;
-    println!("seed {seed}: {} requests; {:?}", site.requests.len(), verdict.counts);
-    let findings: Vec<&str> = verdict.findings.iter().map(|finding| finding.text.as_str()).collect();
-    assert!(
-        findings.is_empty(),
-        "seed {seed}, {world:?}\n{} wrong outcomes:\n{}",
-        findings.len(),
-        findings.join("\n")
-    );
+    println!("seed {seed}: {} requests", site.requests.len());
+    assert_no_findings(&verdict, &format!("seed {seed}, {world:?}"));
     verdict.counts.into_values().collect()
+}
+
+fn assert_no_findings(verdict: &Verdict, world: &str) {
+    println!("{:?}", verdict.counts);
+    let findings: Vec<&str> = verdict.findings.iter().map(|finding| finding.text.as_str()).collect();
+    assert!(findings.is_empty(), "{world}\n{} wrong outcomes:\n{}", findings.len(), findings.join("\n"));
 }
 
 /// Checks the groups that the node counts. Where it may choose among those of a faulty claim, its choice is adopted.

@@ -18,6 +18,12 @@ pub struct Members {
     pub groups: Names,
 }
 
+impl Members {
+    pub fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.groups.is_empty()
+    }
+}
+
 /// Returns the roles that name the user or one of its groups.
 pub fn roles_of(roles: &Roles, user: &str, groups: &Names) -> Names {
     let mut held = Names::new();

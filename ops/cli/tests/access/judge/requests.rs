@@ -41,6 +41,8 @@ pub struct Request {
     pub expectation: Expectation,
     /// Every person sends it at the beginning and at the end of every round.
     pub is_constant: bool,
+    /// A session without a role sends it.
+    pub checks_login: bool,
 }
 
 /// Returns requests for all of these Kafka keys, all routes of this OpenAPI document, and all gRPC methods.
@@ -84,7 +86,9 @@ fn has_one(rights: &Rights<'_>, permission: &str) -> bool {
 }
 
 fn parse(row: &str, keys: &[ApiKey], methods: &[(String, bool)]) -> Request {
-    let (text, expected) = row.trim_start_matches("* ").split_once(" => ").expect(row);
+    let unmarked = row.trim_start_matches(['*', '!', ' ']);
+    let marks = row.strip_suffix(unmarked).expect(row);
+    let (text, expected) = unmarked.split_once(" => ").expect(row);
     let (protocol, rest) = text.split_once(' ').expect(row);
     let (name, body) = rest.find(" {").map_or((rest, ""), |start| rest.split_at(start));
     let call = match protocol {
@@ -106,10 +110,16 @@ fn parse(row: &str, keys: &[ApiKey], methods: &[(String, bool)]) -> Request {
         None if expected == "twin" => Expectation::LikeTwin,
         None => Expectation::Needs(expected.to_owned()),
     };
-    Request { text: text.to_owned(), call, expectation, is_constant: row.starts_with("* ") }
+    Request {
+        text: text.to_owned(),
+        call,
+        expectation,
+        is_constant: marks.contains('*'),
+        checks_login: marks.contains('!'),
+    }
 }
 
-/// Returns the methods for clients, such as `Strandline/Fetch`, and whether each takes a stream.
+/// Returns the methods for clients, such as `Strandline/Fetch`, and whether each takes a stream of requests.
 fn grpc_methods() -> Vec<(String, bool)> {
     let mut methods = Vec::new();
     for file in std::fs::read_dir(format!("{DIRECTORY}/../../client/wire/proto")).expect("the protocol") {
@@ -121,6 +131,8 @@ fn grpc_methods() -> Vec<(String, bool)> {
         for line in text.lines() {
             match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
                 ["service", name, ..] => service = name,
+                // Its stream has only one request.
+                ["rpc", "Receive", ..] => methods.push((format!("{service}/Receive"), false)),
                 ["rpc", name, input, ..] => methods.push((format!("{service}/{name}"), input == "stream")),
                 _ => {}
             }

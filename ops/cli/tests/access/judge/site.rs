@@ -1,6 +1,6 @@
 //! The processes under test: a node and a separate gateway, with the objects that requests name.
 
-use super::caller::Secret;
+use super::caller::{Secret, cookies_in};
 use super::kafka::Wire;
 use super::model::{Acl, Members, Names, Roles};
 use super::requests::{self, Request};
@@ -10,9 +10,11 @@ use crate::access::tokens::{self, Provider};
 use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::{Gateway, client_builder, http, provider, wait_for};
 use serde_json::{Value, json};
-use strandline_client::{Admin, Credentials, LoginOutcome, Role};
+use strandline_client::{Admin, Credentials, Role};
 
 const PASSWORD: &str = "x";
+/// The dashboard's public address. No browser goes there.
+const DASHBOARD: &str = "http://127.0.0.1";
 
 pub struct Site {
     pub gateway: Gateway,
@@ -30,8 +32,7 @@ impl Site {
     pub async fn start(is_open: bool) -> Site {
         let issuer = Provider::new();
         let sign_on = provider::Provider::start();
-        // No browser follows the redirect.
-        let sign_on_flags = sign_on.flags("http://127.0.0.1/login/callback");
+        let sign_on_flags = sign_on.flags(&format!("{DASHBOARD}/login/callback"));
         let claim_names = format!("--sasl-oauthbearer-groups-claim-name={CLAIM_NAMES}");
         let open = format!("--allow-everyone-if-no-acl-found={is_open}");
         let flags: Vec<&str> =
@@ -64,18 +65,26 @@ impl Site {
     }
 
     /// Returns new credentials of a person.
-    pub async fn secret_of(&self, person: &Person) -> Secret {
+    pub fn secret_of(&self, person: &Person) -> Secret {
         match person.login {
             Login::Password => Secret::Password { user: person.user, password: PASSWORD },
             Login::Token(claim) => Secret::Token(self.token(person.user, person.claims(claim))),
-            Login::Session => {
-                self.sign_on.log_in_as(person.user, &Vec::from_iter(person.mentioned.clone()));
-                match self.sign_on.sign_on(&self.admin).await {
-                    Ok(LoginOutcome::Accepted(session)) => Secret::Token(session.token),
-                    refused => panic!("{person:?} has no session: {refused:?}"),
-                }
-            }
+            Login::Session => self.begin_session(person),
         }
+    }
+
+    /// Logs a person in as a browser does.
+    fn begin_session(&self, person: &Person) -> Secret {
+        self.sign_on.log_in_as(person.user, &Vec::from_iter(person.mentioned.clone()));
+        let begun = http::get(&self.cluster.http(), "/login/begin");
+        let callback = self.sign_on.authorize(begun.header("location").expect("the provider's URL"));
+        let path = callback.url.strip_prefix(DASHBOARD).expect("the callback's URL");
+        let attempt = format!("cookie: {}", cookies_in(&begun).join("; "));
+        let finished = http::request(&self.cluster.http(), "GET", path, &[&attempt], "");
+        let cookie = cookies_in(&finished).into_iter().find(|cookie| cookie.contains("=session."));
+        let cookie = cookie.unwrap_or_else(|| panic!("{person:?} has no session: {finished:?}"));
+        let (_, token) = cookie.split_once('=').expect("a value");
+        Secret::Session { user: person.user, token: token.to_owned(), cookie: cookie.to_owned() }
     }
 
     /// Stores the passwords of the people who log in with one.
@@ -90,31 +99,39 @@ impl Site {
         post(&self.cluster, "/v1/acls", &json!({ "rules": rules }));
     }
 
-    /// Changes the cluster's roles from `old` to `new`, each with the narrowest call. Their ACLs stay.
+    /// Changes the cluster's roles from `old` to `new`. Their ACLs stay.
+    ///
+    /// Additions come first, because a session that has no role for a moment loses its connections.
     pub async fn change_roles(&self, old: &Roles, new: &Roles) {
-        for name in old.keys().filter(|name| !new.contains_key(*name)) {
-            self.admin.delete_role(name, true).await.expect(name);
-        }
         for (name, members) in new {
-            let changed = match old.get(name) {
-                Some(former) if former == members => continue,
-                Some(former) if without(former, members) == Members::default() => {
-                    self.admin.add_to_role(&role(name, &without(members, former))).await
-                }
-                Some(former) if without(members, former) == Members::default() => {
-                    self.admin.remove_from_role(&role(name, &without(former, members))).await
-                }
-                _ => self.admin.put_role(&role(name, members)).await,
+            match old.get(name).map(|former| without(members, former)) {
+                None => self.admin.put_role(&role(name, members)).await.expect(name),
+                Some(gained) if gained.is_empty() => {}
+                Some(gained) => self.admin.add_to_role(&role(name, &gained)).await.expect(name),
+            }
+        }
+        for (name, former) in old {
+            let Some(members) = new.get(name) else {
+                self.admin.delete_role(name, true).await.expect(name);
+                continue;
             };
-            changed.expect(name);
+            let lost = without(former, members);
+            if lost.is_empty() {
+                continue;
+            }
+            if without(members, former).is_empty() {
+                self.admin.remove_from_role(&role(name, &lost)).await.expect(name);
+            } else {
+                self.admin.put_role(&role(name, members)).await.expect(name);
+            }
         }
     }
 
     /// Returns the roles that the node reports to a person.
     async fn reported_roles(&self, person: &Person) -> Vec<String> {
-        let credentials = match self.secret_of(person).await {
+        let credentials = match self.secret_of(person) {
             Secret::Password { user, password } => Credentials::password(user, password),
-            Secret::Token(token) => Credentials::token(token),
+            Secret::Token(token) | Secret::Session { token, .. } => Credentials::token(token),
         };
         let client = client_builder().bootstrap(self.cluster.bootstrap()).credentials(credentials);
         let admin = client.connect().await.expect("the credentials are right").admin();

@@ -21,6 +21,8 @@ pub enum Rule {
     LikeModel,
     /// A token with fewer groups has no more permissions.
     FewerGroups,
+    /// A session without a role is refused.
+    SessionNeedsRole,
 }
 
 pub struct Finding {
@@ -36,6 +38,8 @@ pub struct Counts {
     pub denied: usize,
     /// Served, although the model refuses the request to the same user without roles.
     pub served_for_a_role: usize,
+    /// Sent by a session without a role.
+    pub without_login: usize,
 }
 
 #[derive(Default)]
@@ -47,6 +51,7 @@ pub struct Verdict {
 /// One person in one round, and the callers with which the judge compares the person.
 struct Case<'a, 'b> {
     title: String,
+    has_login: bool,
     rights: Rights<'a>,
     rights_without_roles: Rights<'a>,
     person: &'b mut Caller<'a>,
@@ -67,15 +72,18 @@ pub async fn run(
     set_up(site, real, believed).await;
     let mut callers = Vec::new();
     for person in &real.rounds[0].people {
-        callers.push(Caller::connect(site, site.secret_of(person).await).await);
+        callers.push(Caller::connect(site, site.secret_of(person)).await);
     }
     let mut verdict = Verdict::default();
     for (number, round) in real.rounds.iter().enumerate() {
-        let previous = &real.rounds[number.saturating_sub(1)];
+        let previous_number = number.saturating_sub(1);
+        let previous = &real.rounds[previous_number];
         if previous.roles != round.roles {
             // Other requests may have changed ACLs, which empties caches. A change of roles must meet full ones.
-            for caller in &mut callers {
-                fill_caches(site, caller).await;
+            for (caller, person) in callers.iter_mut().zip(&previous.people) {
+                if !real.refuses_login(previous_number, person) {
+                    fill_caches(site, caller).await;
+                }
             }
             site.change_roles(&previous.roles, &round.roles).await;
         }
@@ -84,15 +92,20 @@ pub async fn run(
         let mut cases = Vec::new();
         for (index, caller) in callers.iter_mut().enumerate() {
             let person = &round.people[index];
+            let has_login = !believed.refuses_login(number, person);
+            if has_login && real.refuses_login(previous_number, person) {
+                caller.reconnect().await;
+            }
             let mut former = None;
             if *person != previous.people[index] {
-                caller.log_in_again(site.secret_of(person).await).await;
-                former = Some(Caller::connect(site, site.secret_of(&previous.people[index]).await).await);
+                caller.log_in_again(site.secret_of(person)).await;
+                former = Some(Caller::connect(site, site.secret_of(&previous.people[index])).await);
             }
             let roles = believed.roles_of(number, person);
             let twin = Secret::Token(site.token(&twin_name(number, index), json!({})));
             cases.push(Case {
                 title: format!("round {number}, {person:?} with the roles {roles:?}"),
+                has_login,
                 rights: believed.rights(person.user, &roles),
                 rights_without_roles: believed.rights(person.user, &Names::new()),
                 person: caller,
@@ -107,8 +120,12 @@ pub async fn run(
                     tokio::time::sleep_until(gateways_know_at).await;
                 }
                 for case in &mut cases {
-                    if request.is_constant || is_chosen(request) {
-                        case.judge(entrance, request, &mut verdict).await;
+                    if case.has_login {
+                        if request.is_constant || is_chosen(request) {
+                            case.judge(entrance, request, &mut verdict).await;
+                        }
+                    } else if request.checks_login && previous.roles != round.roles {
+                        case.judge_refusal(entrance, request, &mut verdict).await;
                     }
                 }
             }
@@ -165,9 +182,7 @@ impl Case<'_, '_> {
             }
         }
         for (rule, expected) in broken {
-            let text =
-                format!("{rule:?}: {} at {entrance:?}: {found:?}; {expected}; {}", request.text, self.title);
-            verdict.findings.push(Finding { rule, entrance, text });
+            verdict.findings.push(self.finding(rule, entrance, request, &format!("{found:?}; {expected}")));
         }
 
         let counts = verdict.counts.entry(entrance).or_default();
@@ -177,6 +192,25 @@ impl Case<'_, '_> {
             counts.served_for_a_role +=
                 usize::from(found.is_served && !has(&self.rights_without_roles, permissions));
         }
+    }
+
+    /// Judges a request of a session without a role.
+    async fn judge_refusal(&mut self, entrance: Entrance, request: &Request, verdict: &mut Verdict) {
+        let found = self.person.send_without_login(entrance, &request.call).await;
+        if found.is_served || !found.shown.is_empty() {
+            verdict.findings.push(self.finding(
+                Rule::SessionNeedsRole,
+                entrance,
+                request,
+                &format!("{found:?}"),
+            ));
+        }
+        verdict.counts.entry(entrance).or_default().without_login += 1;
+    }
+
+    fn finding(&self, rule: Rule, entrance: Entrance, request: &Request, details: &str) -> Finding {
+        let text = format!("{rule:?}: {} at {entrance:?}: {details}; {}", request.text, self.title);
+        Finding { rule, entrance, text }
     }
 
     /// Returns what the model expects, if that is not what was found.

@@ -59,7 +59,7 @@ const KINDS: [(&str, &[&str], &[&str]); 5] = [
 pub enum Login {
     Password,
     Token(Claim),
-    /// Single sign-on, before the first round.
+    /// Single sign-on, before the first round. The session is valid only while its person has a role.
     Session,
 }
 
@@ -216,12 +216,43 @@ impl World {
             let mut next = world.rounds[number - 1].clone();
             if number % 2 == 1 {
                 change_roles(random, &mut next.roles);
+                // Only the refusal of its login keeps such a session from the open resources.
+                let sessions_lose_roles = is_open && number == 1;
+                for person in next.people.iter().filter(|person| person.login == Login::Session) {
+                    if sessions_lose_roles {
+                        remove_from_all(&mut next.roles, person);
+                    } else if roles_of(&next.roles, person.user, &person.groups).is_empty() {
+                        next.roles.entry(pick(random, &ROLES)).or_default().users.insert(person.user);
+                    }
+                }
             } else {
                 drop_groups(random, &mut next.people);
             }
             world.rounds.push(next);
         }
         world
+    }
+
+    /// Returns a world in which a group gives every permission to a token and a session, until they lose it.
+    pub fn with_almighty_group() -> World {
+        let mut acls = Vec::new();
+        for (kind, _, patterns) in KINDS {
+            acls.push(Acl::allow("Role:ops", "all", kind, patterns[0]));
+        }
+        let roles: Roles = [("ops", Members { users: Names::new(), groups: ["/eng"].into() })].into();
+        let session = Person::new("kim", Login::Session, ["/eng"].into());
+        let member = Person::new("ann", Login::Token(Claim::List), ["/eng"].into());
+        let outsider = Person::new("ann", Login::Token(Claim::List), Names::new());
+        let rounds = vec![
+            Round { roles: roles.clone(), people: vec![member, session.clone()] },
+            Round { roles, people: vec![outsider, session] },
+        ];
+        World { is_open: false, acls, rounds }
+    }
+
+    /// Whether the person's credentials are refused in a round: a session needs a role at every use.
+    pub fn refuses_login(&self, round: usize, person: &Person) -> bool {
+        person.login == Login::Session && self.roles_of(round, person).is_empty()
     }
 
     pub fn roles_of(&self, round: usize, person: &Person) -> Names {
@@ -302,6 +333,13 @@ fn change_roles(random: &mut StdRng, roles: &mut Roles) {
                 roles.insert(role, drawn);
             }
         }
+    }
+}
+
+fn remove_from_all(roles: &mut Roles, person: &Person) {
+    for members in roles.values_mut() {
+        members.users.remove(person.user);
+        members.groups.retain(|group| !person.groups.contains(group));
     }
 }
 
