@@ -51,6 +51,24 @@ impl Inner {
         metrics.last_quorum_acked.is_some_and(|sent| sent.elapsed() > patience)
             && metrics.membership_config.voter_ids().any(|id| id != self.id)
     }
+
+    /// Waits until a majority has responded to this new leader, for at most `election_max_ms`. openraft refuses entries
+    /// until then, and the controller would repeat its first decision only after a second.
+    pub async fn await_first_majority(&self) {
+        let mut metrics = self.raft.metrics();
+        let deadline = tokio::time::Instant::now() + Duration::from_millis(self.config.election_max_ms);
+        while self.lacks_first_majority() {
+            let Ok(Ok(())) = tokio::time::timeout_at(deadline, metrics.changed()).await else { return };
+        }
+    }
+
+    fn lacks_first_majority(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state.is_leader()
+            && metrics.last_quorum_acked.is_none()
+            && metrics.membership_config.voter_ids().any(|id| id != self.id)
+    }
 }
 
 impl RaftHandle {

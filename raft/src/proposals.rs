@@ -221,6 +221,7 @@ async fn replaced(inner: &Inner, leader: u64) {
 }
 
 async fn write(inner: &Arc<Inner>, count: u32, proposal: Proposal) -> Outcome {
+    inner.await_first_majority().await;
     if hand_over_if_delayed(inner).await || !inner.is_leader() {
         return Outcome::NotProposed("this node has handed its leadership over".to_owned());
     }

@@ -2,6 +2,7 @@
 
 use crate::common::{Cluster, ROUND_TRIP, brokers};
 use std::time::Duration;
+use strandline_metadata::Command;
 use strandline_raft::RaftConfig;
 use strandline_testbed::{block_on, run_for};
 
@@ -47,6 +48,25 @@ fn a_leader_is_replaced_while_all_round_trips_are_slow() {
         fails_over(cluster, is_noticed);
     }
     ROUND_TRIP.set(None);
+}
+
+#[test]
+fn a_new_leader_takes_a_decision_before_its_followers_have_responded() {
+    ROUND_TRIP.set(Some(Duration::from_millis(20)));
+    let mut cluster = Cluster::simulated(3, node_defaults);
+    run_for(SLOW);
+    let lost = cluster.leader();
+    cluster.node(lost).kill();
+    let survivors: Vec<_> = cluster.running().into_iter().map(|id| cluster.handle(id)).collect();
+    survivors.iter().for_each(|survivor| survivor.peer_lost(lost));
+    let elected = (0..5_000).find_map(|_| {
+        run_for(Duration::from_millis(1));
+        survivors.iter().find(|survivor| survivor.is_leader())
+    });
+    let decision = Command::AllocateProducerIds { count: 1 };
+    let proposed = block_on(elected.expect("a leader is elected").propose_as_leader(decision, SLOW));
+    ROUND_TRIP.set(None);
+    assert!(proposed.is_ok(), "{proposed:?}");
 }
 
 #[test]
