@@ -5,6 +5,7 @@ mod bottlenecks;
 mod common;
 mod damaged_ranges;
 mod dead_letters;
+mod failover;
 mod health;
 mod kafka;
 mod kafka_access;

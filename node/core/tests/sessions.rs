@@ -190,6 +190,13 @@ fn a_new_controller_gives_a_full_session_but_believes_a_refused_connection() {
 }
 
 #[test]
+fn a_new_controller_probes_only_its_predecessor_at_once() {
+    let mut fixture = new_controller(fixture().cluster);
+    fixture.controller.remember_predecessor(id(2));
+    assert_eq!(fixture.tick(0), probe(2));
+}
+
+#[test]
 fn a_broker_is_unfenced_once_its_image_holds_its_registration() {
     let mut fixture = fixture();
     let epoch = fixture.cluster.register(2, None);

@@ -5,6 +5,7 @@
 pub mod clock_watch;
 pub mod contacts;
 pub mod disk;
+mod failovers;
 pub mod identity;
 pub mod journal_room;
 mod log_ends;
@@ -32,6 +33,7 @@ use crate::registry::Registry;
 use crate::remote::Remote;
 use contacts::Contacts;
 use disk::NodeDisk;
+use failovers::Failovers;
 use identity::ProcessIdentity;
 use journal_room::JournalRoom;
 use log_ends::DurableLogEnds;
@@ -102,6 +104,7 @@ pub struct Context {
     pub disk: NodeDisk,
     /// Delays of this node and of the others, and whether it is cut off from them.
     pub contacts: Contacts,
+    pub failovers: Failovers,
     /// Lasting conditions that need an operator.
     pub problems: Problems,
     /// Limits that have held clients back, with their owners. No decision depends on them.
@@ -191,6 +194,7 @@ impl Context {
             tls,
             quotas: Quotas::default(),
             contacts: Contacts::default(),
+            failovers: Failovers::default(),
             meters: Meters::default(),
             problems: Problems::default(),
             bottlenecks,
@@ -235,6 +239,11 @@ impl Context {
     /// Short for [`Metadata::image`], which nearly every request calls.
     pub fn image(&self) -> Arc<Image> {
         self.metadata.image()
+    }
+
+    /// Waits briefly for the successors of nodes that have just died, before a response names leaders or coordinators.
+    pub async fn await_failovers(&self) {
+        self.failovers.wait(&self.metadata).await;
     }
 
     /// Short for [`Clock::now_ms`].

@@ -136,9 +136,15 @@ impl Controller {
         let Some(mut queue) = self.queue.lock().take() else { return };
         let mut leadership = self.context.raft.leadership();
         let mut first = None;
+        let mut predecessor = None;
         while !self.context.stopping.is_cancelled() {
             if self.context.raft.is_leader() {
-                self.lead(&mut queue, &mut leadership, first.take()).await;
+                self.lead(&mut queue, &mut leadership, first.take(), predecessor.take()).await;
+            }
+            if let Some((leader, _)) = self.context.raft.leader()
+                && leader != self.context.id.0
+            {
+                predecessor = Some(BrokerId(leader));
             }
             tokio::select! {
                 biased;
@@ -164,6 +170,7 @@ impl Controller {
         queue: &mut mpsc::Receiver<Event>,
         leadership: &mut watch::Receiver<Leadership>,
         first: Option<Event>,
+        predecessor: Option<BrokerId>,
     ) {
         tracing::info!(node = %self.context.id, "this node is the controller");
         let mut images = self.context.raft.images();
@@ -190,6 +197,9 @@ impl Controller {
         }
         for (id, contact) in &self.context.contacts.measured.lock().others {
             core.remember_silence(*id, contact.overdue_ms(self.context.now_ms()).unwrap_or(0));
+        }
+        if let Some(id) = predecessor {
+            core.remember_predecessor(id);
         }
         let mut streams: BTreeMap<u64, Replies> = BTreeMap::new();
         let mut tick = every(TICK);

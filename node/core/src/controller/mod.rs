@@ -258,6 +258,11 @@ impl Controller {
         self.sessions.backdate(id, silent_ms);
     }
 
+    /// Tells a new controller which broker led Raft before it. The first tick probes that broker.
+    pub fn remember_predecessor(&mut self, id: BrokerId) {
+        self.sessions.probe_soon(id);
+    }
+
     /// A broker opened a session stream. Its earlier one, if any, no longer matters.
     pub fn stream_opened(&mut self, id: BrokerId, stream: StreamId) {
         self.sessions.stream_opened(id, stream);

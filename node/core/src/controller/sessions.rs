@@ -18,8 +18,9 @@
 //! A probe that finds *another* incarnation (restarted, not registered yet) proves that the old one is dead,
 //! so it is fenced. A new controller gives every broker a full session timeout, but probes brokers that do
 //! not open a stream: a refused connection proves that there is no process, so a broker that dies together
-//! with the old controller does not cost a session timeout. A probe without a response proves less, and does
-//! not count during that time. Only a broker that has stopped responding to pings gets less time.
+//! with the old controller does not cost a session timeout. It probes its predecessor at once, whose death is the
+//! likely cause of the election. A probe without a response proves less, and does not count during that time.
+//! Only a broker that has stopped responding to pings gets less time.
 
 use super::{Controller, ControllerConfig, Effect, ProposalKey, Proposals};
 use crate::disk::DiskHealth;
@@ -179,6 +180,13 @@ impl Sessions {
         if let Some(session) = self.sessions.get_mut(&id) {
             let counted_ms = silent_ms.min(self.config.session_timeout_ms / 3);
             session.last_heard_ms = session.last_heard_ms.saturating_sub(counted_ms);
+        }
+    }
+
+    /// Makes the probe of a broker without a stream due at the next tick.
+    pub fn probe_soon(&mut self, id: BrokerId) {
+        if let Some(probing) = self.sessions.get_mut(&id).and_then(|session| session.probing.as_mut()) {
+            probing.next_ms = 0;
         }
     }
 

@@ -57,7 +57,7 @@ pub struct Connection {
     /// Whether ApiVersions has named Kafka's own library for Java.
     pub is_java: AtomicBool,
     /// Raft index of this node's image when it accepted the connection.
-    accepted_at: u64,
+    pub accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
     /// Starts of the latest periods of [`Takeovers`] in which the connection was [used](Connection::used).
     used_in: Mutex<VecDeque<u64>>,

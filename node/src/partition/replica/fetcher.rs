@@ -239,6 +239,24 @@ impl Fetcher {
     async fn stream(&self, context: &Arc<Context>) -> io::Result<()> {
         let Some(epoch) = context.broker_epoch() else { return Ok(()) };
         let (reader, sender) = self.open(context, epoch).await?;
+        context.failovers.cancel(self.leader);
+        let ended = self.exchange(context, epoch, reader, sender).await;
+        // Clients must leave a node that is only silent at once, and one that has shut down has its successors.
+        let has_broken = ended.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut);
+        if has_broken && context.image().is_alive(self.leader) {
+            context.failovers.expect(self.leader);
+        }
+        ended
+    }
+
+    /// Sends requests and takes in their responses on an open stream.
+    async fn exchange(
+        &self,
+        context: &Context,
+        epoch: BrokerEpoch,
+        reader: FrameReader<ReadHalf<BoxedIo>>,
+        sender: Sender,
+    ) -> io::Result<()> {
         let mut inbox = Inbox { reader, waiting: None };
         let sender = Arc::new(tokio::sync::Mutex::new(sender));
         *self.sender.lock() = Arc::downgrade(&sender);

@@ -53,6 +53,7 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         let names: Vec<String> = names.map(|name| name.to_string()).collect();
         denied = call.auto_create(&names).await;
     }
+    call.context().await_failovers().await;
     let image = call.context().image();
     let known = Brokers::of(call, &image);
     let topics: Vec<MetadataResponseTopic> = match wanted {
@@ -92,7 +93,12 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         id if is_hidden && id == own => listed().next().map_or(WireBroker(-1), |node| node.id),
         id => id,
     };
-    let awaited = super::share::members::awaited_brokers(call, &image);
+    let mut awaited = super::share::members::awaited_brokers(call, &image);
+    for node in recently_failed(call, &image, &topics) {
+        if awaited.iter().all(|listed| listed.id != node.id) {
+            awaited.push(node);
+        }
+    }
     let brokers = listed().chain(awaited).map(|Node { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
@@ -102,6 +108,22 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         .with_controller_id(controller)
         .with_topics(topics)
         .with_cluster_authorized_operations(on_cluster)
+}
+
+/// The nodes that have just died, and from which this client may have to move partitions of these topics. The response still
+/// lists them, for the reason in `context::failovers`.
+fn recently_failed(call: &Call, image: &Image, topics: &[MetadataResponseTopic]) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for id in call.context().failovers.recent() {
+        let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { continue };
+        let was_connected =
+            image.fenced_at.get(&id).is_some_and(|index| call.connection.accepted_at < *index);
+        let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+        if was_connected && partitions.any(|partition| partition.replica_nodes.contains(&wire_id(id))) {
+            nodes.extend(node_of(call, image, broker));
+        }
+    }
+    nodes
 }
 
 /// Reads a topic's name or, in newer versions, its id.

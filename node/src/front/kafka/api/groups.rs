@@ -62,6 +62,7 @@ fn bytes_of(bytes: &Arc<[u8]>) -> Bytes {
 }
 
 pub async fn find_coordinator(call: &Call, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
+    call.context().await_failovers().await;
     let mut unavailable = None;
     if call.version >= SEVERAL_KEYS {
         let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
