@@ -103,7 +103,7 @@ pub use read::{Page, ReadOptions};
 pub use record_ref::RecordRef;
 pub use settings::{SETTINGS, Settings};
 #[doc(hidden)]
-pub use strandline_wire::{letters, pem, shell};
+pub use strandline_wire::{letters, pem, shell, sign_on::is_session_token};
 pub use tls::Tls;
 pub use types::{
     ConsumerRecord, Delivery, Header, OffsetAndMetadata, OffsetSpec, Record, TopicId, TopicPartition,

@@ -1,10 +1,15 @@
-//! The values that single sign-on derives from a verifier. The SDK and the nodes share them; this module is not part of
-//! the stable interface.
+//! The forms of single sign-on's secrets, and the values that follow from a verifier. The SDK and the nodes share them;
+//! this module is not part of the stable interface.
 //!
-//! Each is another hash, so none of them reveals the verifier or one of the others.
+//! Each value is another hash, so none of them reveals the verifier or one of the others.
 
 #[cfg(feature = "scram")]
 use aws_lc_rs::digest;
+
+/// Start of every session's token.
+pub const TOKEN_PREFIX: &str = "session.";
+/// Characters of a token after its prefix: 32 bytes in base64url.
+const TOKEN_RANDOM_CHARS: usize = 43;
 
 /// The purpose of a hash of the verifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +26,13 @@ pub enum Purpose {
 pub fn is_verifier(text: &str) -> bool {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     (43..=128).contains(&text.len()) && text.bytes().all(is_unreserved)
+}
+
+/// Whether a text has the form of a session's token.
+pub fn is_session_token(text: &str) -> bool {
+    let Some(random) = text.strip_prefix(TOKEN_PREFIX) else { return false };
+    let is_base64url = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    random.len() == TOKEN_RANDOM_CHARS && random.bytes().all(is_base64url)
 }
 
 /// Returns the hash of a verifier for one purpose.

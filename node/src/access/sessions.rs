@@ -19,10 +19,8 @@ use strandline_metadata::access::is_reserved;
 use strandline_metadata::sessions::{Session, SessionId};
 use strandline_metadata::{Command, Image, Rejection};
 use strandline_wire::shell;
+use strandline_wire::sign_on::{TOKEN_PREFIX, is_session_token};
 
-const PREFIX: &str = "session.";
-/// Characters of a token after its prefix.
-const RANDOM_CHARS: usize = 43;
 /// Most tokens that one login draws. It needs another if the metadata cannot tell its command from a late copy.
 const MAX_DRAWS: usize = 5;
 /// Longest time between two looks at the wall clock while a session is watched.
@@ -31,9 +29,7 @@ const ENDED: &str = "the session has ended; log in again, for example with `stra
 
 /// Returns the id of the session that a text would be the token of, or `None` if it has another form.
 pub fn session_id(token: &str) -> Option<SessionId> {
-    let random = token.strip_prefix(PREFIX)?;
-    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    if random.len() != RANDOM_CHARS || !random.bytes().all(is_base64) {
+    if !is_session_token(token) {
         return None;
     }
     let digest = digest::digest(&digest::SHA256, token.as_bytes());
@@ -146,7 +142,7 @@ impl Access {
         let mut draws = 0;
         loop {
             draws += 1;
-            let token = Secret::new(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(self.random::<32>())));
+            let token = Secret::new(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(self.random::<32>())));
             let command = Command::BeginSession {
                 id: session_id(token.expose()).expect("it has the form of a token"),
                 session: session.clone(),
@@ -166,11 +162,15 @@ impl Access {
     /// Ends the session of a token. A token without a session writes nothing to the metadata.
     pub async fn end_login(&self, caller: &Identity, token: &Secret) -> Result<(), ServeError> {
         let Some(id) = session_id(token.expose()) else { return Ok(()) };
-        let _turn = self.sign_on.ends.turn(&caller.host).await?;
         if self.metadata.image().sessions.get(id).is_none() && !self.read_newest().await {
             return Err(ServeError::ClusterNotReady(not_newest().to_string()));
         }
         let Some(session) = self.metadata.image().sessions.get(id).cloned() else { return Ok(()) };
+        // By user, and only now: made-up tokens from the address of a proxy must not delay anybody's logout.
+        let _turn = self.sign_on.ends.turn(&session.user).await?;
+        if self.metadata.image().sessions.get(id).is_none() {
+            return Ok(());
+        }
         let who = Identity { protocol: caller.protocol, ..identity_of(&session, &caller.host) };
         self.end_sessions(&who, "EndLogin", "ended a session", vec![id]).await
     }
@@ -221,9 +221,12 @@ mod tests {
         let id = session_id(&format!("session.{random}")).unwrap();
         assert_ne!(session_id(&format!("session.{}", random.to_lowercase())), Some(id));
         let dotted = random.replace('-', ".");
-        for other in
-            [random.to_owned(), format!("session.{random}x"), format!("session.{dotted}"), PREFIX.into()]
-        {
+        for other in [
+            random.to_owned(),
+            format!("session.{random}x"),
+            format!("session.{dotted}"),
+            TOKEN_PREFIX.into(),
+        ] {
             assert_eq!(session_id(&other), None, "{other}");
         }
     }

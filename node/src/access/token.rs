@@ -6,6 +6,7 @@
 //! ```
 
 use super::login::cluster_secret;
+use super::sign_on::check_verified;
 use super::{Access, Identity, LoginError, ProviderGroups, Secret};
 use aws_lc_rs::hmac;
 use jsonwebtoken::{Algorithm, Validation};
@@ -150,6 +151,10 @@ impl Access {
             })?;
         let read = Claims::read(&claims.claims, &config.sasl_oauthbearer_sub_claim_name);
         let Claims { user, expires_at_ms, valid_from_ms } = read.map_err(wrong)?;
+        // Otherwise a token would get a name that single sign-on refuses. Other clusters keep accepting it.
+        if self.has_sign_on() {
+            check_verified(&claims.claims, &config.sasl_oauthbearer_sub_claim_name, &user).map_err(wrong)?;
+        }
         let wall_ms = self.clock.wall_ms();
         let expired_for = wall_ms.saturating_sub(expires_at_ms);
         if expired_for >= CLOCK_SKEW_MS {

@@ -181,7 +181,7 @@ impl Admin {
     ///
     /// This call, [`finish_login`](Self::finish_login) and [`end_login`](Self::end_login) need no credentials. Create a
     /// client without credentials with [`ClientBuilder::build`](crate::ClientBuilder::build), because `connect` needs a
-    /// login. Nodes serve these calls in turns by the client's address, or by the address that a gateway names for its
+    /// login. Nodes serve logins in turns by the client's address, or by the address that a gateway names for its
     /// caller.
     ///
     /// # Errors

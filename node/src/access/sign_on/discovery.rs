@@ -8,6 +8,7 @@ use crate::config::{NodeConfig, SignOnSettings, provider_url};
 use crate::env::Env;
 use crate::env::problems::Problems;
 use parking_lot::Mutex;
+use rustls::RootCertStore;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub struct Endpoints {
     pub user_info: Option<Url>,
     /// Whether the token endpoint takes the client's secret only in the form, and not in a header.
     pub wants_secret_in_form: bool,
+    /// Whether it has the response mode `form_post`.
+    pub can_post_code: bool,
 }
 
 impl Endpoints {
@@ -58,14 +61,18 @@ impl Endpoints {
             Ok(url)
         };
         let has_user_info = document.get("userinfo_endpoint").is_some_and(|value| !value.is_null());
-        let methods = document.get("token_endpoint_auth_methods_supported").and_then(Value::as_array);
-        let supports = |method: &str| methods.is_some_and(|methods| methods.iter().any(|one| one == method));
+        let lists = |name: &str, wanted: &str| {
+            let values = document.get(name).and_then(Value::as_array);
+            values.is_some_and(|values| values.iter().any(|value| value == wanted))
+        };
+        let supports = |method: &str| lists("token_endpoint_auth_methods_supported", method);
         Ok(Endpoints {
             authorization: endpoint("authorization_endpoint")?,
             token: endpoint("token_endpoint")?,
             keys: endpoint("jwks_uri")?,
             user_info: if has_user_info { Some(endpoint("userinfo_endpoint")?) } else { None },
             wants_secret_in_form: supports("client_secret_post") && !supports("client_secret_basic"),
+            can_post_code: lists("response_modes_supported", "form_post"),
         })
     }
 }
@@ -81,6 +88,8 @@ struct LastFailure {
 #[derive(Default)]
 pub struct DiscoveryCache {
     endpoints: Mutex<Option<Arc<Endpoints>>>,
+    /// The CAs at the last check. Reading them takes a disk reader for milliseconds, and anybody can send a code.
+    authorities: Mutex<Option<Result<RootCertStore, String>>>,
     /// Held while a login asks for the endpoints; the others wait for its result.
     failed_read: tokio::sync::Mutex<Option<LastFailure>>,
     failed_login: Mutex<Option<LastFailure>>,
@@ -96,10 +105,24 @@ impl DiscoveryCache {
         if let Some(failure) = failed_read.as_ref().filter(|failure| failure.at.elapsed() < SHARED_FAILURE) {
             return Err(failure.why.clone());
         }
-        let provider = Provider::of_node(access, settings).await?;
+        let provider = self.provider(access, settings).await?;
         let read = self.read(&provider).await;
         *failed_read = read.clone().err().map(|why| LastFailure { at: Instant::now(), why });
         read
+    }
+
+    /// Prepares the requests of one login or check.
+    pub async fn provider<'a>(
+        &self,
+        access: &Access,
+        settings: SignOnSettings<'a>,
+    ) -> Result<Provider<'a>, String> {
+        let known = self.authorities.lock().clone();
+        let authorities = match known {
+            Some(authorities) => authorities,
+            None => access.public_authorities().await,
+        };
+        Provider::new(&*access.env, settings, authorities)
     }
 
     async fn read(&self, provider: &Provider<'_>) -> Result<Arc<Endpoints>, String> {
@@ -119,7 +142,9 @@ impl DiscoveryCache {
 
     /// Tries each step of a login that needs no person.
     async fn check(&self, access: &Access, settings: SignOnSettings<'_>) -> Result<(), String> {
-        let provider = Provider::of_node(access, settings).await?;
+        let authorities = access.public_authorities().await;
+        *self.authorities.lock() = Some(authorities);
+        let provider = self.provider(access, settings).await?;
         let endpoints = self.read(&provider).await?;
         provider.keys(&endpoints).await?;
         access.client_secret(settings).await.map(drop)

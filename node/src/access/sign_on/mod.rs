@@ -22,6 +22,7 @@ mod person;
 mod provider;
 
 pub use discovery::{check_provider, watch_provider};
+pub(super) use person::check_verified;
 
 use super::sessions::identity_of;
 use super::{Access, Identity, LoginError, Secret};
@@ -33,7 +34,6 @@ use discovery::DiscoveryCache;
 use id_token::Expected;
 use pace::Pace;
 use person::Person;
-use provider::Provider;
 use std::sync::Arc;
 use strandline_metadata::Rejection;
 use strandline_metadata::sessions::Session;
@@ -114,6 +114,10 @@ impl Access {
             .append_pair("nonce", &nonce)
             .append_pair("code_challenge", &challenge)
             .append_pair("code_challenge_method", "S256");
+        // This keeps the code out of URLs (RFC 9700, section 4.3). Only with https does the form get a cookie.
+        if endpoints.can_post_code && settings.redirect_url.starts_with("https:") {
+            url.query_pairs_mut().append_pair("response_mode", "form_post");
+        }
         let redirect_url = settings.redirect_url.to_owned();
         Ok(BeginLoginResponse { error: None, provider_url: url.into(), redirect_url })
     }
@@ -189,7 +193,7 @@ impl Access {
                 settings.issuer
             )));
         }
-        let provider = Provider::of_node(self, settings).await.map_err(Failure::Unusable)?;
+        let provider = self.sign_on.discovery.provider(self, settings).await.map_err(Failure::Unusable)?;
         let endpoints = self.sign_on.discovery.get(self, settings).await.map_err(Failure::Unusable)?;
         let secret = self.client_secret(settings).await.map_err(Failure::Unusable)?;
         let tokens = provider.redeem(&endpoints, &secret, &code, &verifier).await?;

@@ -1,6 +1,8 @@
 //! The rate of a method that needs no login.
 //!
-//! Calls take turns by address. An address with many calls delays only itself, and is the one that a full queue refuses.
+//! Calls take turns by sender: an address, or the user who logs out. A sender with many calls delays only itself, and
+//! is the one that a full queue refuses.
+//!
 //! Failures lock no address out, because many people share that of a gateway or a proxy.
 
 use crate::error::ServeError;
@@ -25,11 +27,11 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Waits until a call from `host` may be served.
-    pub async fn turn(&self, host: &Arc<str>) -> Result<FairPermit<Arc<str>>, ServeError> {
-        let Ok(turn) = self.0.acquire_bounded(host, MAX_WAITING).await else {
+    /// Waits until a call from `sender` may be served.
+    pub async fn turn(&self, sender: &Arc<str>) -> Result<FairPermit<Arc<str>>, ServeError> {
+        let Ok(turn) = self.0.acquire_bounded(sender, MAX_WAITING).await else {
             return Err(ServeError::ClusterNotReady(format!(
-                "too many logins from {host} at once; try again"
+                "too many logins or logouts of {sender} at once; try again"
             )));
         };
         // Before the work, so that a client cannot shorten its turn by cancelling the call.

@@ -83,14 +83,19 @@ impl ClaimNames<'_> {
                  characters and no blanks at its ends"
             ));
         }
-        // Many providers let people enter any address.
-        if claim == "email" && is_email_verified(claims) != Some(true) {
-            return Err(format!(
-                "the identity provider has not verified the address {name} (email_verified), so it cannot name a user"
-            ));
-        }
+        check_verified(claims, claim, name)?;
         Ok(name.to_owned())
     }
+}
+
+/// Refuses a `name` from the claim `email` unless the provider has verified it. Many let people enter any address.
+pub fn check_verified(claims: &Claims, claim: &str, name: &str) -> Result<(), String> {
+    if claim == "email" && is_email_verified(claims) != Some(true) {
+        return Err(format!(
+            "the identity provider has not verified the address {name} (email_verified), so it cannot name a user"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the address to show, unless the provider calls it unverified.

@@ -58,11 +58,6 @@ impl<'a> Provider<'a> {
         })
     }
 
-    pub async fn of_node(access: &Access, settings: SignOnSettings<'a>) -> Result<Self, String> {
-        let authorities = access.public_authorities().await;
-        Provider::new(&*access.env, settings, authorities)
-    }
-
     /// Reads the provider's configuration (OpenID Connect Discovery, section 4).
     pub async fn discover(&self) -> Result<Endpoints, String> {
         let issuer = self.settings.issuer;

@@ -29,6 +29,8 @@ const LARGE_SERVICES: [&str; 2] = ["/strandline.v1.Strandline/", "/strandline.v1
 const SMALL_SERVICE_BYTES: usize = 4 << 20;
 /// Largest message of a method that needs no login.
 const OPEN_METHOD_BYTES: usize = 16 << 10;
+/// Time in which the whole request of such a method must arrive.
+const OPEN_METHOD_TIME: Duration = Duration::from_secs(10);
 /// Longest time for which a request waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
@@ -56,9 +58,10 @@ impl Pause {
 pub fn limit(mut request: Request<Body>, budget: &Budget, client: ClientName) -> Request<Body> {
     let path = request.uri().path();
     let is_large = LARGE_SERVICES.iter().any(|service| path.starts_with(service));
+    let is_open = !is_large && matches!(rules::find(path), Some((_, Requirement::Open)));
     let largest = if is_large {
         net::MAX_MESSAGE
-    } else if matches!(rules::find(path), Some((_, Requirement::Open))) {
+    } else if is_open {
         OPEN_METHOD_BYTES
     } else {
         SMALL_SERVICE_BYTES
@@ -69,7 +72,26 @@ pub fn limit(mut request: Request<Body>, budget: &Budget, client: ClientName) ->
         let pause = Pause { is_asked: Arc::default(), budget: budget.clone() };
         request.extensions_mut().insert(message.pause.insert(pause).clone());
     }
+    if is_open {
+        request = request.map(|body| with_deadline(body, Instant::now() + OPEN_METHOD_TIME));
+    }
     request.map(|body| limited(body, message, largest, budget.part(Arc::new(client))))
+}
+
+/// Fails a body that has not ended in time. Otherwise a client without a login could keep thousands of streams open.
+fn with_deadline(body: Body, deadline: Instant) -> Body {
+    let frames = stream::unfold(body, move |mut body| async move {
+        let frame = match tokio::time::timeout_at(deadline, body.frame()).await {
+            Ok(frame) => frame?,
+            Err(_) => Err(too_slow()),
+        };
+        Some((frame, body))
+    });
+    Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
+}
+
+fn too_slow() -> Status {
+    Status::deadline_exceeded("the request did not arrive whole in time")
 }
 
 fn limited(body: Body, message: Message, largest: usize, held: BudgetPart) -> Body {
@@ -184,9 +206,7 @@ impl Receiver {
             let frame = tokio::select! {
                 biased;
                 frame = self.body.frame() => frame?,
-                () = overdue => {
-                    return Some(Err(Status::deadline_exceeded("the request did not arrive whole in time")));
-                }
+                () = overdue => return Some(Err(too_slow())),
             };
             self.waited += began.elapsed();
             frame

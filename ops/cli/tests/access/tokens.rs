@@ -116,6 +116,28 @@ fn a_token_names_its_user_in_the_configured_claim_and_its_faults_are_named() {
     }
 }
 
+#[test]
+fn beside_single_sign_on_an_address_in_a_token_names_a_user_only_if_it_is_verified() {
+    let provider = Provider::new();
+    let sign_on = crate::common::provider::Provider::start();
+    let by_address = "--sasl-oauthbearer-sub-claim-name=email";
+    let flags = sign_on.flags("http://127.0.0.1/login/callback");
+    let flags: Vec<&str> = flags.iter().map(String::as_str).chain([by_address]).collect();
+    let status = |cluster: &SecuredNode, verified: &str| {
+        let token = provider.sign(&format!(r#""email":"boss@corp.example","exp":{}{verified}"#, now() + 600));
+        let header = format!("authorization: Bearer {token}");
+        let ask = || http::request(&cluster.http(), "GET", "/v1/me", &[&header], "").status;
+        wait_for("the gateway to decide", || ask() != 503);
+        ask()
+    };
+    let claims = [r#","email_verified":true"#, r#","email_verified":false"#, ""];
+    let cluster = start(&provider, &flags);
+    assert_eq!(claims.map(|verified| status(&cluster, verified)), [200, 401, 401]);
+    // Earlier releases accepted all of these.
+    let cluster = start(&provider, &[by_address]);
+    assert_eq!(claims.map(|verified| status(&cluster, verified)), [200; 3]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     let provider = Arc::new(Provider::new());

@@ -2,6 +2,7 @@
 
 mod provider_faults;
 mod sessions;
+mod without_login;
 
 use super::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::provider::Provider;
