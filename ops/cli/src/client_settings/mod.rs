@@ -132,6 +132,12 @@ impl Global {
         }
     }
 
+    /// Leaves out the session of `strandline login`, for addresses that may belong to another cluster.
+    pub fn without_saved_login(mut self) -> Self {
+        self.login.saved = None;
+        self
+    }
+
     /// Uses the addresses of a saved login, unless the user has named others.
     pub fn with_default_cluster(mut self, saved: SavedLogin) -> Result<Self, Failure> {
         if !has_bootstrap_flag() && self.login.settings()?.get("STRANDLINE_BOOTSTRAP").is_none() {

@@ -91,7 +91,11 @@ pub async fn prepare(
 ) -> Result<Vec<KafkaSlot>, Failure> {
     let topic = topic_args(args);
     let limit = global.timeout;
-    let settings = global.client_settings()?;
+    let settings = if args.uses_advertised_addresses {
+        global.client_settings()?
+    } else {
+        global.clone().without_saved_login().client_settings()?
+    };
     let tls = settings.tls()?.map(|tls| tls.connector(tcp_connector())).transpose()?;
     let mut cluster = Cluster {
         bootstrap: args.brokers.clone(),
