@@ -201,7 +201,9 @@ fn head_too_long() -> Problem {
 /// it.
 fn is_of_another_site(request: &axum::http::Request<hyper::body::Incoming>) -> bool {
     let asks = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    !asks && request.headers().get("sec-fetch-site").is_some_and(|site| site == "cross-site")
+    // The identity provider posts there. The route accepts only an attempt that this browser has begun.
+    let is_callback = request.uri().path() == http::access::CALLBACK_ROUTE;
+    !asks && !is_callback && request.headers().get("sec-fetch-site").is_some_and(|site| site == "cross-site")
 }
 
 fn another_site() -> Problem {

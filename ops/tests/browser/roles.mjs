@@ -162,7 +162,8 @@ test("the callback of a command shows its code until the person continues", asyn
   const code = "3f6a1c52-9d07-4b8e-a1f4-0c7e5b2d9a63.8b1e4d70-2c5f-4a96-b3d8-6f0a7c9e1b24";
   const page = await newPage(`/login/callback?code=${code}&state=cli.4711.${"A".repeat(22)}`);
   assert.equal(await page.locator("#code").textContent(), code);
-  assert.match(await page.getByRole("link", { name: "Continue" }).getAttribute("href"), /^http:\/\/127\.0\.0\.1:4711\/\?code=3f6a/);
+  const sent = await button(page, "Continue").evaluate(({ form }) => [form.method, form.action, form.code.value]);
+  assert.deepEqual(sent, ["post", "http://127.0.0.1:4711/", code]);
   assert.equal(page.url(), `${cluster.http(1)}/login/callback`);
   await shot(page, "command");
 });

@@ -27,8 +27,9 @@ pub(super) async fn sent_away<F: Future<Output = Response>>(
     let is_cut_off = || app.host.node.as_ref().is_some_and(|node| node.is_cut_off());
     let uri = request.uri().clone();
     let path = uri.path();
-    let changes =
-        !(request.method().is_safe() || matches!(path, "/login" | "/logout") || path.ends_with("/search"));
+    let changes = !(request.method().is_safe()
+        || matches!(path, "/login" | "/logout" | super::access::CALLBACK_ROUTE)
+        || path.ends_with("/search"));
     if !(changes || path == "/consume" || path.ends_with("/records")) {
         return mark_if_unconfirmed(app, next(request).await);
     }

@@ -79,14 +79,17 @@ impl Company {
         http::request(&self.cluster.http(), "GET", "/v1/topics", &[&header], "").status == 200
     }
 
-    /// Opens the dashboard's callback, and follows its link to the command.
+    /// Opens the dashboard's callback, and sends its form to the command.
     fn follow(&self, callback: &Callback) -> http::Response {
         let query = callback.url.split_once('?').unwrap().1;
         let page = http::get(&self.cluster.http(), &format!("/login/callback?{query}")).body;
-        let link = page.split("href=\"http://").find(|rest| rest.starts_with(&command_address(callback)));
-        let link = link.unwrap_or_else(|| panic!("{page}")).split('"').next().unwrap().replace("&amp;", "&");
-        let (address, path) = link.split_at(link.find('/').unwrap());
-        http::get(address, path)
+        let address = command_address(callback);
+        assert!(page.contains(&format!("<form method=post action=\"http://{address}/\">")), "{page}");
+        // No value of the mock provider needs an escape.
+        let inputs = page.split("<input type=hidden name=").skip(1);
+        let fields: Vec<String> =
+            inputs.map(|input| input.split_once("\">").unwrap().0.replace(" value=\"", "=")).collect();
+        http::post(&address, "/", &fields.join("&"))
     }
 
     #[track_caller]
@@ -197,9 +200,10 @@ fn the_browser_gets_one_argument_and_stray_requests_do_not_end_the_login() {
     let address = &command_address(&callback);
     let _unused = TcpStream::connect(address).unwrap();
     TcpStream::connect(address).unwrap().write_all(b"\x16\x03\x01 no HTTP\r\n\r\n").unwrap();
-    let other_state = format!("/?code={}&state={}x", callback.code, callback.state);
-    for path in ["/favicon.ico", "/?error=access_denied&state=other", &other_state] {
-        assert_eq!(http::get(address, path).status, 404, "{path}");
+    assert_eq!(http::get(address, "/favicon.ico").status, 404);
+    let other_state = format!("code={}&state={}x", callback.code, callback.state);
+    for form in ["error=access_denied&state=other", &other_state] {
+        assert_eq!(http::post(address, "/", form).status, 404, "{form}");
     }
     let last_page = company.follow(&callback);
     assert_eq!((last_page.status, last_page.header("referrer-policy")), (200, Some("no-referrer")));
@@ -243,7 +247,7 @@ fn a_refused_person_learns_why_and_whoami_names_the_problem_with_groups() {
 
     let pending = PendingLogin::start(company.login_command(&[]));
     let callback = company.provider.authorize(&pending.url);
-    http::get(&command_address(&callback), &format!("/?error=access_denied&state={}", callback.state));
+    http::post(&command_address(&callback), "/", &format!("error=access_denied&state={}", callback.state));
     assert_says(&pending.finish(6), &["access_denied"]);
 
     // Entra ID replaces a long list of groups by a reference.
@@ -291,6 +295,23 @@ fn a_session_goes_to_no_other_cluster_and_yields_to_other_credentials() {
     let token = company.token();
     company.run(&["logout", "--bootstrap", &other.bootstrap()], 0);
     assert!(!company.accepts(&token));
+}
+
+#[test]
+fn a_benchmark_sends_the_session_to_no_brokers_that_the_user_names() {
+    let company = Company::start(&[]);
+    let mut pending = PendingLogin::start(company.login_command(&["--no-browser"]));
+    let callback = company.provider.authorize(&pending.url);
+    writeln!(pending.process.0.stdin.take().unwrap(), "{}", callback.code).unwrap();
+    pending.finish(0);
+
+    let other = SecuredNode::start();
+    let brokers = format!("--brokers=127.0.0.1:{}", other.kafka);
+    let output =
+        company.command(&["bench", "load", "--via=kafka", "--timeout=2s", &brokers]).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(matches!(output.status.code(), Some(4 | 6)), "{said}");
+    assert!(!said.contains("session") && !other.log().contains("session"), "{said}");
 }
 
 #[test]

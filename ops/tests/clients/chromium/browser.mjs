@@ -21,10 +21,12 @@ const devtools = await context.newCDPSession(page);
 
 const urls = [];
 const referrers = [];
+const codes = [];
 const violations = [];
 page.on("request", (request) => {
   urls.push(request.url());
   referrers.push(request.headers().referer ?? "");
+  codes.push(...new URLSearchParams(request.postData() ?? "").getAll("code"));
 });
 page.on("pageerror", (error) => violations.push(`script: ${error.message}`));
 page.on("console", (message) => message.text().includes("Content Security Policy") && violations.push(message.text()));
@@ -89,10 +91,10 @@ const requests = {
     await context.clearCookies({ domain: host });
   },
 
-  /// `history` has the pages to which the buttons Back and Forward lead.
+  /// `history` has the pages to which the buttons Back and Forward lead, and `codes` those that forms have sent.
   async traces() {
     const { entries } = await devtools.send("Page.getNavigationHistory");
-    return { history: entries.map((entry) => entry.url), urls, referrers, violations };
+    return { history: entries.map((entry) => entry.url), urls, referrers, codes, violations };
   },
 };
 

@@ -109,7 +109,7 @@ class Person:
                 if "--no-browser" in flags:
                     login.communicate(self.browse("code")["code"] + "\n", patience(60))
                 else:
-                    self.browse("click", role="link", name="Continue")
+                    self.browse("click", role="button", name="Continue")
                 return login.wait(patience(60)), log.read_text()
             finally:
                 login.kill()

@@ -5,8 +5,8 @@
 //! several gateways of one machine have a session each. Sessions are in memory: after a restart of the
 //! gateway, and after [`SESSION_LIFETIME`], people log in again.
 //!
-//! A browser has either such a session or one of [single sign-on](super::sign_on). Each login and each logout ends the
-//! other kind too.
+//! A browser has either such a session or one of [single sign-on](super::sign_on). Each login and each logout removes
+//! the cookie of the other kind too.
 
 use super::{Caller, Fingerprint, fingerprint, origin, pages, rules, sign_on};
 use crate::app::{App, AppState};
@@ -129,7 +129,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
     ];
     let limited =
         |route: Route| route.wrapped(|handler| handler.route_layer(DefaultBodyLimit::max(MAX_FORM_BYTES)));
-    forms.into_iter().map(limited).chain(sign_on::routes())
+    forms.into_iter().chain(sign_on::routes()).map(limited)
 }
 
 async fn show(State(app): State<AppState>) -> Response {
@@ -205,7 +205,7 @@ async fn log_in(
     let mut response = redirect("./");
     set_cookies(&mut response, &headers, Some((&cookie, user)), is_https(&app));
     if let Some(token) = sign_on_token(&app, &headers)
-        && let Err(error) = sign_on::admin_for(&app, peer, "POST /login").end_login(token).await
+        && let Err(error) = sign_on::admin_for(&app, peer.as_deref(), "POST /login").end_login(token).await
     {
         tracing::debug!(%error, "a session that a password has replaced lasts until it expires");
     }
@@ -248,7 +248,7 @@ async fn end_sign_on_session(
     let in_header = headers.get(AUTHORIZATION).and_then(|header| sign_on::token_in(header.to_str().ok()?));
     let in_cookie = credentials(app, headers).and_then(|credentials| sign_on::token_in(&credentials));
     for token in in_header.into_iter().chain(in_cookie) {
-        sign_on::admin_for(app, peer, "POST /logout").end_login(&token).await?;
+        sign_on::admin_for(app, peer.as_deref(), "POST /logout").end_login(&token).await?;
     }
     Ok(())
 }

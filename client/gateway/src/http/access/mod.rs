@@ -37,6 +37,7 @@ pub(crate) use older_nodes::{may, may_create, visible};
 pub use requester::Requester;
 pub(crate) use requester::until_refused;
 pub(super) use rules::in_query;
+pub(crate) use sign_on::CALLBACK_ROUTE;
 
 use super::admission::Peer;
 use super::declaration::{Rule, Usage};
@@ -102,6 +103,7 @@ pub(crate) struct Access {
     requirements: requirements::KnownRequirements,
     verdicts: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
+    sign_on_turns: sign_on::Turns,
     codecs: codecs::Codecs,
     /// The last refusal of the gateway's own login, and when it was logged.
     reported: Mutex<Option<(String, Instant)>>,

@@ -17,7 +17,7 @@ const STYLE: &str = "\
 @media(prefers-color-scheme:dark){:root{--bg:#0d1318;--panel:#141c23;--line:#26323c;--text:#e3eaef;--accent:#3bb7cc;--on:#06222a;--bad:#ff9aa0}}\
 body{font:15px/1.5 system-ui,sans-serif;display:grid;place-items:center;min-height:90vh;margin:0;background:var(--bg);color:var(--text)}\
 form,main{display:grid;gap:.9rem;width:min(19rem,80vw);padding:1.5rem;background:var(--panel);border:1px solid var(--line);border-radius:8px}\
-main{width:min(26rem,80vw);margin:1rem 0;overflow-wrap:anywhere}\
+main{width:min(26rem,80vw);margin:1rem 0;overflow-wrap:anywhere}main form{display:contents}\
 h1{display:flex;align-items:center;gap:.5rem;font-size:1.2rem;margin:0}svg{width:1.5rem;fill:none;stroke:var(--accent);stroke-width:3;stroke-linecap:round}\
 label{display:grid;gap:.2rem}input,button,#code,.button{font:inherit;color:inherit;padding:.45rem .6rem;border:1px solid var(--line);border-radius:6px;background:var(--bg)}\
 :focus-visible{outline:2px solid var(--accent);outline-offset:1px}\
@@ -35,7 +35,8 @@ const KEEP_VIEW: &str = "const link=document.getElementById('company');\
 const keep=()=>{link.search=location.hash?'to='+encodeURIComponent(location.hash):''};\
 keep();addEventListener('hashchange',keep)";
 
-/// Removes the provider's code from the address and the history. Then follows the link `next`, if there is one.
+/// Removes the provider's response from the page's entry for Back and Reload, and follows the link `next`, if there is
+/// one. A URL with a code stays in the list of visited pages.
 const FORGET_CODE: &str = "history.replaceState(null,'',location.pathname);\
 const next=document.getElementById('next');if(next)location.replace(next.href)";
 
@@ -57,7 +58,7 @@ pub(super) fn form(status: StatusCode, problem: Option<&str>, site: Option<&Site
          <button>Log in</button></form>"
     );
     // With `no-referrer`, the form would be sent without its origin.
-    document(status, &body, site.map(|_| KEEP_VIEW), "same-origin")
+    document(status, &body, site.map(|_| KEEP_VIEW), "same-origin", "'self'")
 }
 
 /// A page of single sign-on, whose address may have a code. It is built from the top down.
@@ -91,6 +92,18 @@ impl Notice {
         self.with(&format!("<a class=button href=\"{}\">{label}</a>", escaped(url)))
     }
 
+    /// Adds a button that posts these fields to a loopback address. A link would store them in the browser's history.
+    pub fn form(self, label: &'static str, url: &str, fields: &[(&'static str, &str)]) -> Notice {
+        let mut inputs = String::new();
+        for (name, value) in fields {
+            inputs.push_str(&format!("<input type=hidden name={name} value=\"{}\">", escaped(value)));
+        }
+        self.with(&format!(
+            "<form method=post action=\"{}\">{inputs}<button>{label}</button></form>",
+            escaped(url)
+        ))
+    }
+
     pub fn link(self, label: &'static str, url: &str) -> Notice {
         self.with(&format!("<a href=\"{}\">{label}</a>", escaped(url)))
     }
@@ -101,7 +114,8 @@ impl Notice {
     }
 
     pub fn respond(self, status: StatusCode) -> Response {
-        document(status, &format!("<main>{}{}</main>", heading(), self.0), Some(FORGET_CODE), "no-referrer")
+        let body = format!("<main>{}{}</main>", heading(), self.0);
+        document(status, &body, Some(FORGET_CODE), "no-referrer", "http://127.0.0.1:*")
     }
 
     fn with(mut self, html: &str) -> Notice {
@@ -128,13 +142,14 @@ fn document(
     body: &str,
     script: Option<&'static str>,
     referrer_policy: &'static str,
+    form_action: &'static str,
 ) -> Response {
     let mut html = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <title>Log in to Strandline</title><style>{STYLE}</style>{body}"
     );
     let mut policy = format!(
-        "default-src 'none'; style-src {}; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+        "default-src 'none'; style-src {}; form-action {form_action}; base-uri 'none'; frame-ancestors 'none'",
         hash_source(STYLE)
     );
     if let Some(script) = script {

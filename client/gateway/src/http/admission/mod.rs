@@ -22,6 +22,7 @@
 //! | producers for a large or repeated request, and likewise for atomic ones | one for each of 225 busy topics, and 31 for all | the writers of that topic, with 503 |
 //! | memory for responses | a quarter of `fetch.inflight.max.bytes` | slow readers are disconnected; others wait until then |
 //! | threads for large bodies and schemas | half of the workers, at least 2 | all such requests |
+//! | the steps of single sign-on | 8 at a time, and 256 that wait | the client with most of them, with 429 |
 //! | the list of all schemas, and `/metrics` | one request at a time for each | the route's other callers |
 //! | ingestion: the producer, and the store's writer | 32 MiB; one in each gateway | all tenants |
 //! | ingestion: connections for queries | 4 with PostgreSQL, 3 with SQLite | all tenants |
@@ -223,8 +224,7 @@ impl Admission {
         let holder = holder_of(parts, class);
         let address = parts.extensions.get::<Peer>().map(|peer| peer.0.ip());
         if let Some(buckets) = &self.buckets {
-            let client = client_of(parts, self.client_header.as_ref());
-            if let Err(wait) = buckets.take(client, self.started.elapsed()) {
+            if let Err(wait) = buckets.take(self.client(parts), self.started.elapsed()) {
                 self.count(Refusal::Rate);
                 self.report(Limit::HttpRate, &holder, || reporter::caller(&holder.user.principal, address));
                 return Err(Refusal::Rate.problem(wait));
@@ -242,6 +242,11 @@ impl Admission {
         let bytes = self.take_bytes(&holder, bytes)?;
         let recipient = parts.extensions.get::<Recipient>().cloned();
         Ok(Permit { _slot: slot, slot_share, bytes, byte_share, recipient })
+    }
+
+    /// Identifies the client of a request.
+    pub(crate) fn client(&self, parts: &Parts) -> ClientKey {
+        client_of(parts, self.client_header.as_ref())
     }
 
     /// Counts an admitted write for each of the topics that its body names.

@@ -1,4 +1,6 @@
 //! Receives the authorization code: at a loopback port (RFC 8252, sections 7.3 and 8.3), or on standard input.
+//!
+//! The dashboard's callback posts it as a form, because browsers store the URLs that they visit.
 
 use crate::exit::{Exit, Failure};
 use crate::table::printable;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Longest head of a request, and longest line of input. Browsers send the cookies of all ports of 127.0.0.1.
+/// Longest request, and longest line of input. Browsers send the cookies of all ports of 127.0.0.1.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
 /// Most connections that are read at once. Browsers open some that they never use.
@@ -21,7 +23,7 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The script takes the code out of the address bar and the history.
+/// The script keeps the browser from sending the form again.
 const LAST_PAGE: &str = "<!doctype html><title>Strandline</title><script>history.replaceState(null, '', '/')</script>\
                          <p>The terminal shows the result of your login. You can close this page.</p>";
 const STRAY_PAGE: &str = "<!doctype html><title>Strandline</title>\
@@ -34,7 +36,7 @@ pub struct Authorization {
     pub issuer: Option<String>,
 }
 
-/// The query of an authorization response (RFC 6749, section 4.1.2).
+/// The parameters of an authorization response (RFC 6749, section 4.1.2).
 #[derive(Deserialize)]
 struct Parameters {
     state: String,
@@ -43,9 +45,9 @@ struct Parameters {
     error: Option<String>,
 }
 
-/// Returns the result of the login with this `state`, or `None` if the URL is no response to it.
-fn outcome(url: &str, state: &str) -> Option<Result<Authorization, Failure>> {
-    let uri: Uri = url.parse().ok()?;
+/// Returns the result of the login with this `state`, or `None` if the form or query is no response to it.
+fn outcome(form: &str, state: &str) -> Option<Result<Authorization, Failure>> {
+    let uri: Uri = format!("/?{form}").parse().ok()?;
     let Query(parameters) = Query::<Parameters>::try_from_uri(&uri).ok()?;
     if parameters.state != state {
         return None;
@@ -102,7 +104,7 @@ fn cannot_listen(error: io::Error) -> Failure {
 
 /// Responds to one request.
 async fn serve(mut stream: TcpStream, state: &str) -> Option<Result<Authorization, Failure>> {
-    let outcome = outcome(&read_target(&mut stream).await?, state);
+    let outcome = outcome(&read_form(&mut stream).await?, state);
     let (status, page) =
         if outcome.is_some() { ("200 OK", LAST_PAGE) } else { ("404 Not Found", STRAY_PAGE) };
     let response = format!(
@@ -115,18 +117,27 @@ async fn serve(mut stream: TcpStream, state: &str) -> Option<Result<Authorizatio
     outcome
 }
 
-/// Returns the path and query of a GET request; `None` for anything else.
-async fn read_target(stream: &mut TcpStream) -> Option<String> {
-    let mut head = Vec::new();
+/// Returns the body of a request; `None` for anything but HTTP.
+async fn read_form(stream: &mut TcpStream) -> Option<String> {
+    let mut bytes = Vec::new();
     let mut limited = stream.take(INPUT_BYTES_MAX as u64);
-    while limited.read_buf(&mut head).await.ok()? > 0 {
+    while limited.read_buf(&mut bytes).await.ok()? > 0 {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut request = httparse::Request::new(&mut headers);
-        if request.parse(&head).ok()?.is_complete() {
-            return request.path.filter(|_| request.method == Some("GET")).map(str::to_owned);
+        let httparse::Status::Complete(head_bytes) = request.parse(&bytes).ok()? else { continue };
+        if let Some(body) = bytes[head_bytes..].get(..content_length(&request)?) {
+            return String::from_utf8(body.to_vec()).ok();
         }
     }
     None
+}
+
+/// Returns the length of a request's body; `None` if its header is no number.
+fn content_length(request: &httparse::Request<'_, '_>) -> Option<usize> {
+    match request.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length")) {
+        Some(header) => std::str::from_utf8(header.value).ok()?.parse().ok(),
+        None => Some(0),
+    }
 }
 
 /// Reads one line: the code, or the address of the page that shows it.
@@ -149,7 +160,8 @@ fn parse_input(line: &str, state: &str) -> Result<Authorization, Failure> {
         return Err(Failure::usage("standard input has no code; you are not logged in"));
     }
     if text.starts_with("http://") || text.starts_with("https://") {
-        return outcome(text, state).unwrap_or_else(|| {
+        let (_, query) = text.split_once('?').unwrap_or_default();
+        return outcome(query, state).unwrap_or_else(|| {
             Err(Failure::usage("this address has no code for this login")
                 .hint("log in again, and enter the code that the last page shows"))
         });
@@ -163,18 +175,11 @@ mod tests {
 
     #[test]
     fn only_a_response_with_the_state_of_this_login_counts() {
-        let found = outcome("/?code=a%2Bb&state=s&iss=https%3A%2F%2Fid", "s").unwrap().unwrap();
+        let found = outcome("code=a%2Bb&state=s&iss=https%3A%2F%2Fid", "s").unwrap().unwrap();
         assert_eq!((found.code.as_str(), found.issuer.as_deref()), ("a+b", Some("https://id")));
-        assert!(outcome("/?error=access_denied&state=s", "s").unwrap().is_err());
-        for stray in [
-            "/",
-            "/favicon.ico",
-            "/?code=a",
-            "/?code=a&state=t",
-            "/?error=e&state=t",
-            "/?state=s",
-            "/?code=a&state=t&state=s",
-        ] {
+        assert!(outcome("error=access_denied&state=s", "s").unwrap().is_err());
+        for stray in ["", "code=a", "code=a&state=t", "error=e&state=t", "state=s", "code=a&state=t&state=s"]
+        {
             assert!(outcome(stray, "s").is_none(), "{stray}");
         }
     }

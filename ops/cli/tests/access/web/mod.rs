@@ -2,6 +2,7 @@
 
 mod rights;
 mod sign_on;
+mod without_login;
 
 use super::protocols::http_as;
 use super::{ADMIN_PASSWORD, SecuredNode};
@@ -29,7 +30,10 @@ struct Attempt {
 
 impl Company {
     fn start() -> Company {
-        let provider = Provider::start();
+        Company::start_with(Provider::start())
+    }
+
+    fn start_with(provider: Provider) -> Company {
         let cluster = SecuredNode::start_with(|_| provider.flags(&format!("{SITE}login/callback")));
         let gateway = cluster.gateway();
         let company = Company { cluster, provider, gateway };

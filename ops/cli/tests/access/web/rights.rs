@@ -12,7 +12,7 @@ fn post(gateway: &str, path: &str, headers: &[&str], body: &Value) -> Response {
 }
 
 /// Sends a request, and leaves its response unread.
-fn open(gateway: &str, path: &str, session: &str) -> TcpStream {
+pub(super) fn open(gateway: &str, path: &str, session: &str) -> TcpStream {
     let mut stream = TcpStream::connect(gateway).unwrap();
     stream.set_read_timeout(Some(GUARD)).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {gateway}\r\nconnection: close\r\n{session}\r\n\r\n")
@@ -121,6 +121,51 @@ fn a_login_gains_nothing_from_another_login_of_the_same_name() {
     }
     post(&gateway, &consumer.replace("/records", "/offsets"), &[&guest], &json!({})).expect(403);
     post(&gateway, "/v1/queues/pay/pay/receive", &[&guest], &json!({})).expect(403);
+}
+
+#[test]
+fn a_retried_event_shows_an_operators_response_only_to_a_login_that_is_one() {
+    let company = Company::start();
+    let gateway = company.first();
+    let tenants = json!({"merge": true, "document": {"tenants": {"from_login": true}}});
+    company.change("POST", "/api/rules", &tenants);
+    company.change("PUT", "/v1/roles/operators", &json!({"providerGroups": ["/ops"]}));
+    company.change("PUT", "/v1/roles/tenants", &json!({"providerGroups": ["/tenants"]}));
+    company.allow("Role:operators", "write", "topic", "ingest.events");
+    company.allow("Role:tenants", "write", "topic", "ingest.tenant");
+    let register = |groups: &[&str]| {
+        let headers = [&company.log_in("alice", groups), "idempotency-key: k"];
+        post(&gateway, "/register_event?tenant=alice", &headers, &json!({}))
+    };
+
+    let written = register(&["/ops"]).expect(202);
+    assert!(written["offset"].is_i64(), "{written}");
+    assert_eq!(register(&["/ops", "/pay"]).expect(202), written, "a retry after a new login is written once");
+    assert_eq!(register(&["/tenants"]).expect(202).get("offset"), None);
+    register(&["/pay"]).expect(403);
+}
+
+#[test]
+fn a_consumer_serves_the_next_session_of_its_person_and_nobody_else() {
+    let company = Company::start();
+    let gateway = company.second();
+    let write = || company.change("POST", "/v1/topics/pay/records", &json!({"value": 1}));
+    let first = company.log_in("alice", &["/pay"]);
+    let consumer = join(&gateway, &first);
+    write();
+    wait_for_an_event(&gateway, &consumer, &first);
+
+    let mut waiting = open(&gateway, &format!("{consumer}?wait_ms=30000"), &first);
+    assert_eq!(http::request(&company.first(), "POST", "/logout", &[&first], "").status, 303);
+    http::read_response(&mut waiting).unwrap().expect(401);
+    write();
+    get(&gateway, &consumer, &first).expect(401);
+    get(&gateway, &consumer, &company.log_in("bob", &["/pay"])).expect(403);
+
+    let second = company.log_in("alice", &["/pay"]);
+    wait_for_an_event(&gateway, &consumer, &second);
+    let commit = post(&gateway, &consumer.replace("/records", "/offsets"), &[&second], &json!({}));
+    assert_eq!(commit.expect(200)["offsets"][0]["offset"], 2);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! The steps of a browser's login and logout.
 
 use super::{Company, SITE, get, session_of, set_cookie, value_of};
+use crate::access::protocols::http_as;
 use crate::access::{ADMIN_PASSWORD, SecuredNode};
 use crate::common::http::{self, Response};
-use crate::common::provider::Fault;
+use crate::common::provider::{Fault, Provider};
 use crate::common::wait_for;
 use serde_json::json;
 
@@ -16,7 +17,7 @@ const ENCODED: &str = "%3Cimg%20src%3Dx%20onerror%3D%22alert(1)%22%3E";
 fn assert_no_session(response: &Response, status: u16, says: &[&str]) {
     assert_eq!(response.status, status, "{response:?}");
     assert_eq!(session_of(response), None);
-    assert_forgets_the_code(response);
+    assert_hides_its_address(response);
     assert!(!response.body.contains("<img"), "{response:?}");
     for text in says {
         assert!(response.body.contains(text), "{text}: {response:?}");
@@ -24,7 +25,7 @@ fn assert_no_session(response: &Response, status: u16, says: &[&str]) {
 }
 
 #[track_caller]
-fn assert_forgets_the_code(response: &Response) {
+fn assert_hides_its_address(response: &Response) {
     assert_eq!(response.header("referrer-policy"), Some("no-referrer"));
     assert_eq!(response.header("cache-control"), Some("no-store"));
     assert!(response.body.contains("history.replaceState"), "{response:?}");
@@ -36,8 +37,9 @@ fn two_logins_at_once_begin_at_one_gateway_and_finish_at_another_behind_a_prefix
     let link = format!("href=\"{SITE}login/begin\">Log in with your company");
     assert!(http::get(&company.second(), "/login").body.contains(&link));
     let begun = http::get(&company.first(), "/login/begin");
+    assert!(!begun.header("location").unwrap().contains("response_mode"), "the provider lists none");
     let cookie = set_cookie(&begun, "strandline_attempt_").unwrap();
-    assert!(cookie.ends_with("; Path=/events/login/callback; SameSite=Lax; Max-Age=1800; HttpOnly; Secure"));
+    assert!(cookie.ends_with("; Path=/events/login/callback; SameSite=None; Max-Age=1800; HttpOnly; Secure"));
 
     let alice = company.begin("?to=%23%2Ftopics%2Fpay", "alice", &["/pay", "/chess"]);
     let bob = company.begin("?to=%2F%2Fother.example", "bob", &["/pay"]);
@@ -49,7 +51,7 @@ fn two_logins_at_once_begin_at_one_gateway_and_finish_at_another_behind_a_prefix
     ] {
         let response = get(&gateway, &attempt.path(), &both);
         assert_eq!(response.status, 200, "{response:?}");
-        assert_forgets_the_code(&response);
+        assert_hides_its_address(&response);
         assert!(
             response.body.contains(&format!("id=next class=button href=\"{SITE}{view}\"")),
             "{response:?}"
@@ -79,6 +81,28 @@ fn two_logins_at_once_begin_at_one_gateway_and_finish_at_another_behind_a_prefix
     for secret in secrets.iter().chain(&company.provider.secrets()) {
         assert!(!log.contains(secret) && !metrics.contains(secret), "{secret}");
     }
+}
+
+#[test]
+fn a_provider_that_can_post_the_code_is_asked_to_keep_it_out_of_urls() {
+    let provider = Provider::start();
+    provider.set_fault(Fault::Discovery(json!({"response_modes_supported": ["query", "form_post"]})));
+    let company = Company::start_with(provider);
+    let begun = http::get(&company.first(), "/login/begin");
+    assert!(begun.header("location").unwrap().contains("&response_mode=form_post"), "{begun:?}");
+
+    let attempt = company.begin("", "alice", &["/pay"]);
+    let foreign = company.begin("", "mallory", &["/pay"]);
+    let form = attempt.callback.url.split_once('?').unwrap().1;
+    let post = |cookie: &str, form: &str| {
+        let headers = [cookie, "sec-fetch-site: cross-site", "origin: null"];
+        http::request(&company.second(), "POST", "/login/callback", &headers, form)
+    };
+    assert_no_session(&post(&foreign.cookie, form), 400, &["was not begun in this browser"]);
+    assert_no_session(&post(&attempt.cookie, &format!("{form}&code=other")), 400, &["No login"]);
+    assert_eq!(post(&attempt.cookie, &format!("{form}&more={}", "x".repeat(30_000))).status, 413);
+    let session = session_of(&post(&attempt.cookie, form)).unwrap();
+    assert_eq!(get(&company.first(), "/v1/me", &session).expect(200)["principal"], "User:alice");
 }
 
 #[test]
@@ -141,9 +165,15 @@ fn the_callback_of_a_command_shows_its_code_and_sets_no_cookie() {
     let callback = |query: &str| http::get(&company.second(), &format!("/login/callback?{query}"));
 
     let response = callback(&format!("code=a%26b{ENCODED}&state=cli.4711.{id}&iss=http%3A%2F%2Fa&more=1"));
-    let link = format!("&amp;state=cli.4711.{id}&amp;iss=http%3A%2F%2Fa\">Continue");
+    let form = format!(
+        "<form method=post action=\"http://127.0.0.1:4711/\">\
+         <input type=hidden name=state value=\"cli.4711.{id}\">\
+         <input type=hidden name=code value=\"a&amp;b{ESCAPED}\">\
+         <input type=hidden name=iss value=\"http://a\"><button>Continue"
+    );
     let code = format!("<code id=code>a&amp;b{ESCAPED}</code>");
-    assert_no_session(&response, 200, &["href=\"http://127.0.0.1:4711/?code=a%26b%3Cimg", &link, &code]);
+    assert_no_session(&response, 200, &[&form, &code]);
+    assert!(!response.body.contains("href="), "no URL has the code");
     assert_eq!(response.header("set-cookie"), None);
     assert!(!response.body.contains("id=next"), "the person must click");
 
@@ -151,7 +181,7 @@ fn the_callback_of_a_command_shows_its_code_and_sets_no_cookie() {
     assert_no_session(&response, 200, &["<code id=code>abc</code>"]);
     assert!(!response.body.contains("127.0.0.1"));
     let response = callback(&format!("error=access_denied&state=cli.4711.{id}"));
-    assert_no_session(&response, 403, &["http://127.0.0.1:4711/?error=access_denied&amp;state="]);
+    assert_no_session(&response, 403, &["http://127.0.0.1:4711/", "name=error value=\"access_denied\""]);
     assert_no_session(&callback(&format!("code=abc&state=cli.80@other.example.{id}")), 400, &["No login"]);
 }
 
@@ -201,6 +231,13 @@ fn a_cluster_without_single_sign_on_offers_none() {
     let cluster = SecuredNode::start();
     let form = http::get(&cluster.http(), "/login");
     assert!(form.status == 200 && !form.body.contains("your company") && !form.body.contains("<script"));
+    // This password only resembles the token of a session.
+    let user = json!({"name": "bob", "password": "session.of bob"}).to_string();
+    assert!(http_as(&cluster, "admin", ADMIN_PASSWORD, "POST", "/v1/users", &user).status < 300);
+    assert_eq!(
+        http_as(&cluster, "bob", "session.of bob", "GET", "/v1/me", "").expect(200)["signedOn"],
+        false
+    );
     for path in ["/login/begin", "/login/callback?code=abc&state=cli.0.AAAAAAAAAAAAAAAAAAAAAA"] {
         assert_no_session(&http::get(&cluster.http(), path), 404, &["no single sign-on"]);
     }

@@ -2,18 +2,22 @@
 //!
 //! ```text
 //! /login/begin ─▶ provider ─▶ /login/callback ─┬─ web ─▶ FinishLogin ─▶ the session's cookie ─▶ dashboard
-//! strandline login ──▲                         └─ cli ─▶ a link with the code ─▶ 127.0.0.1 ─▶ FinishLogin
+//! strandline login ──▲                         └─ cli ─▶ a form with the code ─▶ 127.0.0.1 ─▶ FinishLogin
 //! ```
 //!
 //! Invariants
 //! - A gateway remembers nothing. The verifier is in the browser's cookie, and the session in the cluster's metadata.
 //! - A browser gets a session only for an attempt whose verifier it holds (RFC 9700, sections 4.5 and 4.7).
-//! - The code is in no log and no referrer, and each page of the callback removes it from the history.
+//! - The gateway puts the code into no log, referrer or URL. A provider that cannot post the code puts it into the
+//!   callback's URL, which browsers store as visited.
 
+mod parameters;
 mod site;
 mod state;
+mod turns;
 
 pub(super) use site::{SESSION_COOKIE, Site};
+pub(super) use turns::Turns;
 
 use super::login::{self, NO_RESPONSE};
 use super::pages::Notice;
@@ -21,23 +25,23 @@ use super::rules::in_query;
 use crate::app::{App, AppState};
 use crate::http::admission::Peer;
 use crate::http::declaration::{Route, Rule, Usage};
-use crate::http::extract::ReadRequest;
-use crate::http::groups::encoded;
-use axum::extract::{Extension, State};
+use axum::extract::State;
+use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, LOCATION, REFERRER_POLICY};
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parameters::Parameters;
 use site::OpenAttempt;
 use state::Initiator;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Admin, Error, LoginOutcome, LoginRefusal, Session, SignOnAttempt};
+use strandline_client::{Admin, Error, LoginOutcome, LoginRefusal, Session, SignOnAttempt, is_session_token};
 
-/// Start of every session's token.
-const TOKEN_PREFIX: &str = "session.";
+/// The route to which the provider sends the browser, also with a form of its own site.
+pub(crate) const CALLBACK_ROUTE: &str = "/login/callback";
 /// Characters of the provider's error that a page shows. Anybody can write them into a link.
 const MAX_ERROR_CHARS: usize = 300;
 /// Shortest lifetime of a session's cookie, whatever this gateway's clock says. The nodes end the session.
@@ -46,23 +50,19 @@ const MIN_COOKIE_LIFETIME: Duration = Duration::from_secs(60);
 pub(super) fn routes() -> [Route; 2] {
     [
         Route::plain("/login/begin", get(begin), Rule::Open, Usage::Administration),
-        Route::plain("/login/callback", get(callback), Rule::Open, Usage::Administration),
+        Route::plain(CALLBACK_ROUTE, get(callback).post(callback), Rule::Open, Usage::Administration),
     ]
 }
 
 /// Sends the browser to the provider. The parameter `to` is the dashboard's fragment to which the login returns.
-async fn begin(
-    State(app): State<AppState>,
-    peer: Option<Extension<Peer>>,
-    uri: Uri,
-    _request: ReadRequest,
-) -> Response {
+async fn begin(State(app): State<AppState>, request: Parts) -> Response {
     let site = match configured_site(&app).await {
         Ok(site) => site,
         Err((status, why)) => return Notice::failure(why).respond(status),
     };
-    let view = in_query(&uri, "to").unwrap_or_default();
-    let admin = admin_for(&app, peer, "GET /login/begin");
+    let Some(_turn) = turns::take(&app, &request).await else { return too_many_logins(&site) };
+    let view = in_query(&request.uri, "to").unwrap_or_default();
+    let admin = admin_for(&app, request.extensions.get(), "GET /login/begin");
     match redirect_to_provider(&admin, &site, &view).await {
         Ok(response) => response,
         Err(error) => failed(&site, &error),
@@ -79,32 +79,25 @@ async fn redirect_to_provider(admin: &Admin, site: &Site, view: &str) -> Result<
     Ok(response)
 }
 
-/// Receives the provider's response (RFC 6749, section 4.1.2).
-async fn callback(
-    State(app): State<AppState>,
-    peer: Option<Extension<Peer>>,
-    uri: Uri,
-    headers: HeaderMap,
-    _request: ReadRequest,
-) -> Response {
+/// Receives the provider's response.
+async fn callback(State(app): State<AppState>, request: Parts, form: String) -> Response {
     let site = match configured_site(&app).await {
         Ok(site) => site,
         Err((status, why)) => return Notice::failure(why).respond(status),
     };
-    let state = in_query(&uri, "state").unwrap_or_default();
-    match Initiator::of(&state) {
+    let parameters = Parameters::of(&request.method, &request.uri, &form);
+    match Initiator::of(&parameters.state) {
         Some(Initiator::Dashboard { id }) => {
-            let Some(attempt) = site.attempt(&headers, id) else {
+            let Some(attempt) = site.attempt(&request.headers, id) else {
                 let notice = Notice::failure("This login has expired, or was not begun in this browser.")
                     .text("A login needs cookies, and can be used once.");
                 return with_retry(notice, &site).respond(StatusCode::BAD_REQUEST);
             };
-            let admin = admin_for(&app, peer, "GET /login/callback");
-            let mut response = finish(&app, &admin, &site, &attempt, &uri, &headers).await;
+            let mut response = finish(&app, &site, &attempt, &parameters, &request).await;
             site.remove_attempt(&mut response, id);
             response
         }
-        Some(Initiator::Command { port }) => pass_to_command(port, &uri),
+        Some(Initiator::Command { port }) => pass_to_command(port, &parameters),
         None => with_retry(Notice::failure("No login is under way."), &site).respond(StatusCode::BAD_REQUEST),
     }
 }
@@ -112,21 +105,21 @@ async fn callback(
 /// Redeems the code, and gives the browser its session.
 async fn finish(
     app: &App,
-    admin: &Admin,
     site: &Site,
     open: &OpenAttempt,
-    uri: &Uri,
-    headers: &HeaderMap,
+    parameters: &Parameters,
+    request: &Parts,
 ) -> Response {
-    let Some(code) = code_in(uri) else {
-        return with_retry(provider_error(uri), site).respond(StatusCode::FORBIDDEN);
+    let Some(code) = parameters.code() else {
+        return with_retry(provider_error(parameters), site).respond(StatusCode::FORBIDDEN);
     };
-    let issuer = in_query(uri, "iss");
-    match admin.finish_login(&open.attempt, &code, issuer.as_deref()).await {
+    let Some(_turn) = turns::take(app, request).await else { return too_many_logins(site) };
+    let admin = admin_for(app, request.extensions.get(), &format!("{} {CALLBACK_ROUTE}", request.method));
+    match admin.finish_login(&open.attempt, code, parameters.iss.as_deref()).await {
         Ok(LoginOutcome::Accepted(session)) => {
             let mut response = accepted(app, site, &session, &open.view);
             // Otherwise the browser would fall back to that user when this session ends.
-            login::end_password_session(app, headers, &mut response);
+            login::end_password_session(app, &request.headers, &mut response);
             response
         }
         Ok(LoginOutcome::Refused(refusal)) => refused(site, &refusal),
@@ -160,53 +153,47 @@ fn failed(site: &Site, error: &Error) -> Response {
     with_retry(notice, site).respond(StatusCode::SERVICE_UNAVAILABLE)
 }
 
+fn too_many_logins(site: &Site) -> Response {
+    with_retry(Notice::failure("Too many logins are under way."), site).respond(StatusCode::TOO_MANY_REQUESTS)
+}
+
 fn with_retry(notice: Notice, site: &Site) -> Notice {
     notice.button("Try again", &site.begin_url()).link("Log in with a password", &site.form_url())
 }
 
 /// Shows the code for `strandline login`, which holds the verifier. The person must click: a page that forwarded by
 /// itself would hand a login to any program that listens on this computer.
-fn pass_to_command(port: Option<u16>, uri: &Uri) -> Response {
-    let Some(code) = code_in(uri) else {
-        let mut notice = provider_error(uri);
-        if let Some(port) = port {
-            notice =
-                notice.button("Continue", &command_url(port, uri, &["error", "error_description", "state"]));
+fn pass_to_command(port: Option<u16>, parameters: &Parameters) -> Response {
+    // RFC 8252, section 7.3.
+    let command_url = port.map(|port| format!("http://127.0.0.1:{port}/"));
+    let Some(code) = parameters.code() else {
+        let mut notice = provider_error(parameters);
+        if let Some(url) = &command_url {
+            notice = notice.form("Continue", url, &parameters.for_command());
         }
         return notice.respond(StatusCode::FORBIDDEN);
     };
     let mut notice = Notice::default();
-    if let Some(port) = port {
+    if let Some(url) = &command_url {
         notice = notice
             .text("Continue only if you have just run “strandline login” on this computer.")
-            .button("Continue", &command_url(port, uri, &["code", "state", "iss"]))
+            .form("Continue", url, &parameters.for_command())
             .text("If the command runs on another computer, paste this code there:");
     } else {
         notice = notice.text("Paste this code into the command “strandline login” that you have just run:");
     }
-    notice.code(&code).text("Give the code to nobody else: it lets them act as you.").respond(StatusCode::OK)
+    notice.code(code).text("Give the code to nobody else: it lets them act as you.").respond(StatusCode::OK)
 }
 
-/// The command's address, with these parameters of the callback (RFC 8252, section 7.3).
-fn command_url(port: u16, uri: &Uri, names: &[&str]) -> String {
-    let pairs = names.iter().filter_map(|name| Some(format!("{name}={}", encoded(&in_query(uri, name)?))));
-    format!("http://127.0.0.1:{port}/?{}", pairs.collect::<Vec<_>>().join("&"))
-}
-
-/// The provider's code, unless it reports an error.
-fn code_in(uri: &Uri) -> Option<String> {
-    in_query(uri, "code").filter(|code| !code.is_empty() && in_query(uri, "error").is_none())
-}
-
-fn provider_error(uri: &Uri) -> Notice {
-    let texts = ["error", "error_description"].into_iter().filter_map(|name| in_query(uri, name));
+fn provider_error(parameters: &Parameters) -> Notice {
+    let texts = parameters.error.iter().chain(&parameters.error_description);
     let texts = texts.map(|text| text.chars().take(MAX_ERROR_CHARS).collect::<String>());
     Notice::failure("Your company's provider has not logged you in.").values("Its response", texts)
 }
 
 /// Names the browser's address in the calls. Nodes limit and audit logins by address, and must not see the gateway's.
-pub(super) fn admin_for(app: &App, peer: Option<Extension<Peer>>, request: &str) -> Admin {
-    let host = peer.map(|Extension(peer)| peer.0.ip().to_string()).unwrap_or_default();
+pub(super) fn admin_for(app: &App, peer: Option<&Peer>, request: &str) -> Admin {
+    let host = peer.map(|peer| peer.0.ip().to_string()).unwrap_or_default();
     app.own_client.on_behalf_of("User:ANONYMOUS", &host, request, false).admin()
 }
 
@@ -231,5 +218,5 @@ pub(super) fn token_in(authorization: &str) -> Option<String> {
     } else {
         credentials.trim().to_owned()
     };
-    secret.starts_with(TOKEN_PREFIX).then_some(secret)
+    is_session_token(&secret).then_some(secret)
 }

@@ -103,9 +103,13 @@ impl Site {
         self.set_attempt_cookie(response, id, "", Duration::ZERO);
     }
 
-    /// Browsers withhold a `Strict` cookie from the provider's redirect, so this one is `Lax`.
+    /// Browsers withhold a `Strict` cookie from the provider's redirect, and a `Lax` one from its form. They accept
+    /// `None` only with https, so nodes ask for that form only there. Another site cannot use the cookie without the
+    /// attempt's id.
     fn set_attempt_cookie(&self, response: &mut Response, id: &str, value: &str, lifetime: Duration) {
-        let cookie = format!("{}={value}; Path={}{CALLBACK}; SameSite=Lax", attempt_cookie(id), self.prefix);
+        let same_site = if self.is_https { "None" } else { "Lax" };
+        let cookie =
+            format!("{}={value}; Path={}{CALLBACK}; SameSite={same_site}", attempt_cookie(id), self.prefix);
         self.set_cookie(response, &cookie, lifetime);
     }
 
