@@ -85,6 +85,10 @@ class Bench:
         """New nodes of one of `BUILDS`."""
         return Strandline(self.directory / name, self.port + PORT_OFFSETS[name], self.builds[name], **options)
 
+    def many_nodes(self, name: str, size: int) -> Strandline:
+        """Their journals are small, so that they fit on one disk."""
+        return self.strandline(name, size=size, flags=["--journal-file-bytes=4MiB"])
+
     def new_system(self, name: str, retention_check_ms: int | None = None, faults: bool = False) -> System:
         """New nodes of one of the systems that speak Kafka's protocol."""
         if name in self.builds:

@@ -3,10 +3,11 @@
 All rows of a system share one cluster and one client process (`clients/crowd`), to which each row adds the missing services.
 """
 import json
+import os
 import select
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -34,6 +35,8 @@ DRAIN_SECONDS_MAX = 60
 COMPILING_CORES_MIN = 0.005
 # A system has not kept the rate if its consumers received a smaller share of the records that were sent meanwhile.
 RECEIVED_SHARE_MIN = 0.95
+# Several times what 1 000 services need.
+CLIENT_MEMORY = "4GiB"
 
 
 @dataclass(frozen=True)
@@ -73,6 +76,8 @@ class CrowdRun:
     # From sending to receipt; 0 without records.
     p50_ms: float
     p99_ms: float
+    # As in `Results`.
+    build: str | None = None
 
     def remarks(self) -> Iterator[str]:
         """The reasons to distrust the figures."""
@@ -88,36 +93,45 @@ def is_compiling(cores: float, compiling_cores: float) -> bool:
     return compiling_cores > max(jvm.WARM_SHARE * cores, COMPILING_CORES_MIN)
 
 
-class Services:
-    """The client process. It connects to the nodes only when it has a service."""
+class GoClient:
+    """A process of `clients/crowd`. It collects garbage only at its memory limit: its collections would decide the tail of the latency."""
 
-    def __init__(self, system: System, say: Callable[[str], None]) -> None:
-        self.system, self.say = system, say
-        self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", home("crowd") / "bin/crowd", system.addresses],
-                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    def __init__(self, arguments: Sequence[str], memory_limit: str, say: Callable[[str], None]) -> None:
+        self.say = say
+        environment = os.environ | {"GOGC": "off", "GOMEMLIMIT": memory_limit}
+        self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", home("crowd") / "bin/crowd", *arguments],
+                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment)
 
     def close(self) -> None:
         self.process.kill()
         self.process.wait()
 
-    def run(self, row: Row) -> dict[str, Any]:
-        """Sets the load, and returns the report on the time since the previous call."""
+    def run(self, clients: int, pace: int) -> dict[str, Any]:
+        """Sets the load as `main.go` describes it, and returns the report on the time since the previous call."""
         assert self.process.stdin and self.process.stdout
-        print(row.services, row.rate, file=self.process.stdin, flush=True)
+        print(clients, pace, file=self.process.stdin, flush=True)
         if not select.select([self.process.stdout], [], [], SET_UP_SECONDS_MAX)[0]:
-            raise RuntimeError(f"{row.services} services had not received their first records after {SET_UP_SECONDS_MAX} s")
+            raise RuntimeError(f"not all of {clients} clients were served within {SET_UP_SECONDS_MAX} s")
         if not (line := self.process.stdout.readline()):
-            raise RuntimeError(f"the services' process ended with {self.process.wait()}")
+            raise RuntimeError(f"the clients' process ended with {self.process.wait()}")
         report: dict[str, Any] = json.loads(line)
         if report["failures"]:
             self.say(f"{report['failures']} requests failed, the last with: {report['last_failure']}")
         return report
 
+
+class Services(GoClient):
+    """The client process of the services. It connects to the nodes only when it has a service."""
+
+    def __init__(self, system: System, say: Callable[[str], None]) -> None:
+        super().__init__(["services", system.addresses], CLIENT_MEMORY, say)
+        self.system = system
+
     def prepare(self, services: int) -> None:
         """Starts the missing services, and lets the records of an overloaded system arrive, which would count for the next row."""
-        self.run(Row(services, 0))
+        self.run(services, 0)
         until = time.monotonic() + DRAIN_SECONDS_MAX
-        while self.run(Row(services, 0))["outstanding"] > 0 and time.monotonic() < until:
+        while self.run(services, 0)["outstanding"] > 0 and time.monotonic() < until:
             time.sleep(0.5)
 
     def warm_up(self, row: Row, seconds: float, compile_seconds_max: float) -> float:
@@ -133,11 +147,11 @@ class Services:
     def observe(self, row: Row, seconds: float) -> dict[str, Any]:
         """Runs the load of a row, and returns the measured fields of a `CrowdRun`."""
         pids = self.system.pids()
-        self.run(row)
+        self.run(row.services, row.rate)
         compiled, usage, began = compiler_seconds(pids), Usage.of(pids), time.monotonic()
         time.sleep(seconds)
         usage, seconds = Usage.of(pids).since(usage), time.monotonic() - began
-        report = self.run(row)
+        report = self.run(row.services, row.rate)
         delivery = report["delivery"]
         return {"seconds": round(seconds, 1), "cores": usage.cpu_seconds / seconds, "compiling_cores": (compiler_seconds(pids) - compiled) / seconds,
                 "resident_mib": sum(map(resident_mib, self.system.pids())), "sent": report["sent"], "received": delivery["count"],

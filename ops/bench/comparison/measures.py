@@ -38,12 +38,13 @@ MEASURES = {
     "readers": "Strandline's memory while 80 and 800 slow consumers catch up",
     "roofline": "the same bytes without a broker",
     "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted, and without a broker; once, after the rounds",
+    "commits": "offset commits of 200 groups at full speed, also with nine nodes of Strandline; after the rounds",
     "crowd": "latency, processor time and memory with up to 1 000 small services; after the rounds",
     "sick-node": "latency while one node of three is slow, paused, cut off or dead; after the rounds",
 }
 THROUGH_LIBRDKAFKA = {"produce", "produce-100", "consume", "latency", "after-bulk", "old-reader", "sync"}
 THROUGH_KAFKA_PROTOCOL = THROUGH_LIBRDKAFKA | {"bulk", "beside-bulk"}
-AFTER_ROUNDS = {"steady", "crowd", "sick-node"}
+AFTER_ROUNDS = {"steady", "commits", "crowd", "sick-node"}
 IN_ROUNDS = MEASURES.keys() - AFTER_ROUNDS
 
 

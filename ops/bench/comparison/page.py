@@ -4,8 +4,9 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from comparison import crowd, readers, sick
+from comparison import commits, crowd, readers, sick
 from comparison.bench import Aim, Readings
+from comparison.commits import CommitsRun
 from comparison.crowd import CrowdRun
 from comparison.load import FROM_DISK_MAX
 from comparison.measures import turns_of
@@ -224,9 +225,10 @@ def shortfall(run: SteadyRun) -> str:
     return f"up to {number(run.lag_seconds_max)} s behind" if run.reached_rate else f"{number(run.mb_per_s)} MB/s"
 
 
-def origin(found: Results, runs: Sequence[SteadyRun | CrowdRun | sick.SickRun]) -> str:
+def origin(found: Results, runs: Sequence[SteadyRun | CommitsRun | CrowdRun | sick.SickRun]) -> str:
     """A sentence on the machine and the versions of a table, as far as they differ from those at the top of the page."""
-    stated = {found.versions.get(system) for system in measured_systems(found)}
+    is_same_build = runs[0].build == found.build
+    stated = {found.versions.get(system) for system in measured_systems(found) if is_same_build}
     parts = [f"on {runs[0].machine}"] if runs[0].machine != found.machine else []
     versions = {f"{ROWS[run.system.removesuffix('-sync')]} {run.version}" for run in runs if run.version and run.version not in stated}
     if versions:
@@ -261,6 +263,29 @@ def steady_section(found: Results) -> str:
     return f"## Under a steady load\n\n{paragraph(setting + origin(found, runs))}{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
+def commits_table(runs: list[CommitsRun]) -> str:
+    """A row for each run. Empty without runs."""
+    rows = []
+    for run in sorted(runs, key=lambda run: (run.nodes, list(NAMES).index(run.system))):
+        rate = f"{run.per_s:,.0f}".replace(",", " ")
+        costs = [f"{number(us)} µs" for us in (run.nodes_us, run.busiest_node_us)]
+        rows.append([str(run.nodes), NAMES[run.system], rate, latency(run.p50_ms), latency(run.p99_ms), *costs, "; ".join(run.remarks())])
+    return table(["Nodes", "System", "Commits a second", "p50", "p99", "CPU time of all nodes", "Of the busiest node", "Remarks"], rows)
+
+
+def commits_section(found: Results) -> str:
+    """Empty without runs."""
+    runs = found.commits
+    if not runs:
+        return ""
+    setting = (f"Each of {commits.CLIENTS} groups commits the offsets of 6 partitions with franz-go, and commits again when it has the response. "
+               "The CPU times are for one commit. Strandline responds when a majority of its voters has the commit on disk. "
+               f"Each row is [one run](../internals/benchmarks.md#commits-and-many-services) of {runs[0].seconds:.0f} s.")
+    if any(run.system == "kafka" for run in runs):
+        setting += " Kafka does not wait for a sync."
+    return f"## Offset commits\n\n{paragraph(setting + origin(found, runs))}{commits_table(runs)}"
+
+
 def crowd_table(runs: list[CrowdRun]) -> str:
     """A row for each run. Empty without runs."""
     rows = []
@@ -279,7 +304,8 @@ def crowd_section(found: Results) -> str:
         return ""
     setting = ("Each service has a topic with 6 partitions, a franz-go client with records of 300 bytes, "
                "and a group that commits at most once a second. Latency runs from sending to receiving. "
-               f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s. Each row is one run.")
+               f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s. "
+               "Each row is [one run](../internals/benchmarks.md#commits-and-many-services).")
     return f"## With many small services\n\n{paragraph(setting + origin(found, runs))}{crowd_table(runs)}"
 
 
@@ -357,7 +383,7 @@ def comparison_section(found: Results) -> str:
 
 def sections(found: Results) -> str:
     """The generated part of the manual's page."""
-    parts = (machine_section, comparison_section, costs_section, crowd_section, steady_section, sick_section)
+    parts = (machine_section, comparison_section, costs_section, commits_section, crowd_section, steady_section, sick_section)
     return "".join(section(found) for section in parts)
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
 
 from comparison.bench import Readings
+from comparison.commits import CommitsRun
 from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
@@ -25,7 +26,8 @@ FILE = Path(__file__).resolve().parent.parent / "comparison.json"
 # The highest ratio of all rounds over the lowest.
 RATIO_SPREAD_MAX = 10
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-Run = TypeVar("Run", SteadyRun, SickRun)
+Run = TypeVar("Run", SteadyRun, CommitsRun, CrowdRun, SickRun)
+MergedRun = TypeVar("MergedRun", SteadyRun, SickRun)
 
 
 def number(value: float) -> str:
@@ -155,7 +157,11 @@ def build_of(binary: Path) -> str:
     return hashlib.sha256(binary.read_bytes()).hexdigest()[:16]
 
 
-def comparable(runs: list[Run], new: Run) -> list[Run]:
+def runs_of(build: str | None, runs: list[Run]) -> list[Run]:
+    return [run for run in runs if run.build == build]
+
+
+def comparable(runs: list[MergedRun], new: MergedRun) -> list[MergedRun]:
     """The runs that may share a table with a new one: those of its machine and its builds."""
     return [run for run in runs if (run.machine, run.boot_id, run.build) == (new.machine, new.boot_id, new.build)
             and (run.system != new.system or run.version == new.version)]
@@ -169,6 +175,7 @@ class Results:
     rounds: list[Round] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     steady: list[SteadyRun] = field(default_factory=list)
+    commits: list[CommitsRun] = field(default_factory=list)
     crowd: list[CrowdRun] = field(default_factory=list)
     sick: list[SickRun] = field(default_factory=list)
     # Rounds in which Kafka's JVMs still compiled. See `counted_rounds`.
@@ -194,6 +201,7 @@ class Results:
     def load(cls, file: Path) -> Self:
         stored: dict[str, Any] = json.loads(file.read_text())
         stored["steady"] = [SteadyRun(**run) for run in stored.get("steady", [])]
+        stored["commits"] = [CommitsRun(**run) for run in stored.get("commits", [])]
         stored["crowd"] = [CrowdRun(**run) for run in stored.get("crowd", [])]
         stored["sick"] = [SickRun(**run) for run in stored.get("sick", [])]
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__ if name in stored})
@@ -210,15 +218,14 @@ class Results:
 
     def with_tables_of(self, stored: "Results") -> Self:
         """Adds the stored tables that are measured after the rounds, unless they come from another build."""
-        if stored.build != self.build:
-            return self
-        return replace(self, steady=stored.steady, crowd=stored.crowd, sick=stored.sick)
+        return replace(self, steady=runs_of(self.build, stored.steady), commits=runs_of(self.build, stored.commits),
+                       crowd=runs_of(self.build, stored.crowd), sick=runs_of(self.build, stored.sick))
 
     def require_build(self, binary: Path) -> None:
-        """Ends the program unless these rounds were measured with `binary`."""
+        """Ends the program unless `binary` is still the program with which this run began."""
         if build_of(binary) != self.build:
-            raise SystemExit(f"nothing is written: the rounds are of {self.versions['strandline']} with the hash {self.build}, "
-                             f"and {binary} is another build; write its rounds first, or leave out --write")
+            raise SystemExit(f"nothing is written: this run began with {self.versions['strandline']} with the hash {self.build}, "
+                             f"and now {binary} is another build; measure again, and do not build meanwhile")
 
     def merge(self, run: SteadyRun) -> None:
         """Adds a run of the steady load, in place of an earlier one of the same system and rate, and of all that are not comparable."""

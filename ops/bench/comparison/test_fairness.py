@@ -8,6 +8,7 @@ from unittest import mock
 
 from comparison import page
 from comparison.bench import Aim, Bench, Reading
+from comparison.commits import CommitsRun
 from comparison.further.lifecycle import require_same_lines
 from comparison.measures import Plan, Round, Turns, compiling_share
 from comparison.results import OTHERS, Results, Spread, Verdict, build_of
@@ -175,6 +176,8 @@ class Costs(unittest.TestCase):
 
 class Page(unittest.TestCase):
     RUN = SickRun("strandline", VERSIONS["strandline"], "2027-01-01", "a small machine", "healthy", 8, 1, 2, 2)
+    COMMITS = CommitsRun("strandline", VERSIONS["strandline"], "2027-01-01", "a small machine", nodes=3, seconds=10, per_s=20_000, p50_ms=9,
+                         p99_ms=20, failed_requests=0, cores=1, compiling_cores=0, nodes_us=50, busiest_node_us=20, median_node_us=15, build="second")
 
     def text(self, *sick: SickRun) -> str:
         return " ".join(page.sections(replace(results(produced(200, 100)), sick=list(sick))).split())
@@ -184,11 +187,22 @@ class Page(unittest.TestCase):
         self.assertEqual(self.text(self.RUN).count("a small machine"), 1)
 
     def test_new_rounds_keep_only_the_tables_of_their_build(self) -> None:
-        stored = replace(results(), build="first", sick=[self.RUN])
-        self.assertEqual(replace(results(), build="first").with_tables_of(stored).sick, [self.RUN])
-        self.assertEqual(replace(results(), build="second").with_tables_of(stored).sick, [])
+        run = replace(self.RUN, build="first")
+        stored = replace(results(), build="first", sick=[run], commits=[self.COMMITS])
+        first = replace(results(), build="first").with_tables_of(stored)
+        self.assertEqual((first.sick, first.commits), ([run], []))
+        second = replace(results(), build="second").with_tables_of(stored)
+        self.assertEqual((second.sick, second.commits), ([], [self.COMMITS]))
 
-    def test_another_build_is_refused_beside_the_rounds(self) -> None:
+    def test_a_table_of_another_build_names_it_even_if_the_version_is_the_same(self) -> None:
+        found = replace(results(produced(200, 100)), build="first", commits=[self.COMMITS])
+        self.assertIn("measured with Strandline 1.0 (abc123).", " ".join(page.commits_section(found).split()))
+
+    def test_commits_of_a_cold_kafka_are_marked(self) -> None:
+        self.assertNotIn("compiled", page.commits_table([replace(self.COMMITS, system="kafka", compiling_cores=0.04)]))
+        self.assertIn("still compiled", page.commits_table([replace(self.COMMITS, system="kafka", compiling_cores=0.06)]))
+
+    def test_a_program_that_was_built_again_during_the_run_is_refused(self) -> None:
         with tempfile.TemporaryDirectory() as directory:
             binary = Path(directory) / "strandline"
             binary.write_bytes(b"first")

@@ -60,7 +60,8 @@ FURTHER = {
     "bystander": Measure("the p99 of a modest client beside one that floods, stalls or misbehaves", bystander.measure, WITH_KAFKA, bystander.NAMES,
                          ["librdkafka", "sick-node"]),
     "stalls": Measure("the p99 of each second at 5 MB/s, of the broker and of the disk alone", stalls.measure, cases=stalls.CASES, clients=["librdkafka"]),
-    "nodes": Measure("the idle load and the cost of a commit, with up to 30 nodes", in_turns(nodes.sizes)),
+    "nodes": Measure("the idle load and the cost of a commit and of a transaction, with up to 30 nodes", in_turns(nodes.sizes),
+                     clients=["crowd", "librdkafka"]),
     "costs": Measure("messages, wake-ups, system calls and allocations of one request; needs root", in_turns(costs.per_operation), tools=["perf", "ss"]),
     "profile": Measure("the nodes' processor time by kind of work; needs root", in_turns(profile.paths, 3), clients=["librdkafka"], tools=["perf"]),
 }

@@ -1,7 +1,8 @@
 """The measure `nodes`: the processor time and memory that each node needs as a cluster gets more nodes and more partitions.
 
 A cluster of each size is measured while it is idle and while groups commit offsets: first one group, whose commits are too far
-apart to be batched, then twenty at the same moments. With --partitions, the smallest cluster then gets that many partitions.
+apart to be batched, then twenty at the same moments. Then the clients of the measure `commits` commit offsets at full speed, and
+after that transactions of one record. With --partitions, the smallest cluster finally gets that many partitions.
 Its last node gets none of them, so its memory shows the metadata alone.
 """
 import statistics
@@ -11,17 +12,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from typing import NamedTuple
 
-from comparison.bench import Bench, Reading
+from comparison import commits
+from comparison.bench import Bench, Reading, say
 from comparison.load import Figures
 from comparison.operations import NAME, SETTLE_SECONDS, Committer, Service
 from comparison.process import anonymous_mib, thread_seconds
+from comparison.systems import System
 from harness import wire
 from harness.cluster import Cluster
 
 REPEATS_PER_SECOND = 50
 GROUPS = 20
-# Small journals, so that many nodes fit on one disk.
-FLAGS = ["--journal-file-bytes=4MiB"]
 TOPIC_PARTITIONS = 500
 
 
@@ -38,13 +39,14 @@ def sizes(bench: Bench, name: str) -> Iterator[Reading]:
     seconds = bench.seconds or (1 if bench.is_quick else 8)
     cluster_sizes = bench.cluster_sizes or ([4] if bench.is_quick else [5, 15, 30])
     for size in cluster_sizes:
-        with bench.strandline(name, size=size, flags=FLAGS) as system:
-            yield from commits(system.cluster, settle_seconds, seconds)
+        with bench.many_nodes(name, size) as system:
+            yield from paced_commits(system.cluster, settle_seconds, seconds)
+            yield from commits_at_full_speed(system, seconds)
             if bench.partitions and size == min(cluster_sizes):
                 yield partitions(system.cluster, bench.partitions, settle_seconds, seconds)
 
 
-def commits(cluster: Cluster, settle_seconds: float, seconds: float) -> Iterator[Reading]:
+def paced_commits(cluster: Cluster, settle_seconds: float, seconds: float) -> Iterator[Reading]:
     with Service(cluster.bootstrap) as service, ExitStack() as stack, ThreadPoolExecutor(GROUPS) as threads:
         groups = []
         for group in (f"group-{number}" for number in range(GROUPS)):
@@ -57,6 +59,14 @@ def commits(cluster: Cluster, settle_seconds: float, seconds: float) -> Iterator
     yield f"{len(cluster.nodes)} nodes, idle", core_percents(idle)
     yield f"{len(cluster.nodes)} nodes, a commit of one group", per_commit(single, idle, 1)
     yield f"{len(cluster.nodes)} nodes, a commit of {GROUPS} groups", per_commit(batched, idle, GROUPS)
+
+
+def commits_at_full_speed(system: System, seconds: float) -> Iterator[Reading]:
+    plan = commits.CommitsPlan(seconds, compile=0)
+    for mode in (commits.OFFSETS, commits.TRANSACTIONS):
+        found = commits.measure(system, plan, say, mode)
+        figures = {name: found[name] for name in ("per_s", "p50_ms", "nodes_us", "busiest_node_us", "median_node_us", "failed_requests")}
+        yield f"{found['nodes']} nodes, {mode} of {commits.CLIENTS} clients at full speed", figures
 
 
 def partitions(cluster: Cluster, count: int, settle_seconds: float, seconds: float) -> Reading:

@@ -1,14 +1,20 @@
-// Command crowd runs many small services against a Kafka cluster. Each service has its own topic, client and consumer group.
+// Command crowd runs many small clients against a Kafka cluster.
 //
-// Each line of the standard input sets the load: the number of services, which can only grow, and the number of records that
-// they send together in a second. When that load runs, the program responds with a line of JSON about the time since its
-// previous response. It ends with its input.
+//	crowd services BROKERS            each service has its own topic, client and consumer group
+//	crowd commits BROKERS TOPIC       each client commits the offsets of its own group
+//	crowd transactions BROKERS TOPIC  each client commits transactions
+//
+// Each line of the standard input sets the load with two numbers. The first is the number of clients, which can only grow. The
+// second is the number of records that the services send together in a second, or the mean pause between a client's commits in
+// milliseconds. When that load runs, the program responds with a line of JSON about the time since its previous response. It
+// ends with its input.
 package main
 
 import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"math/rand/v2"
@@ -30,16 +36,32 @@ const (
 	servicesAtOnce   = 100
 )
 
+var errUsage = errors.New("usage: crowd services BROKERS, or crowd commits|transactions BROKERS TOPIC")
+
 func main() {
-	if len(os.Args) != 2 {
-		log.Fatal("usage: crowd HOST:PORT[,HOST:PORT…]")
-	}
-	if err := run(kgo.SeedBrokers(strings.Split(os.Args[1], ",")...)); err != nil {
+	if err := run(os.Args[1:]); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(brokers kgo.Opt) error {
+func run(arguments []string) error {
+	if len(arguments) < 2 {
+		return errUsage
+	}
+	mode := arguments[0]
+	brokers := kgo.SeedBrokers(strings.Split(arguments[1], ",")...)
+	switch {
+	case mode == "services" && len(arguments) == 2:
+		return runServices(brokers)
+	case mode == "commits" && len(arguments) == 3:
+		return runCommitters(brokers, arguments[2], newOffsetCommitter)
+	case mode == "transactions" && len(arguments) == 3:
+		return runCommitters(brokers, arguments[2], newTransactionCommitter)
+	}
+	return errUsage
+}
+
+func runServices(brokers kgo.Opt) error {
 	var seen tally
 	var services []*service
 	stopSending := func() {}

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// A report describes the work of all services in one interval.
+// A report describes the work of all clients in one interval.
 type report struct {
 	Sent int `json:"sent"`
 	// Records that were sent, also in earlier intervals, and have not been received.
 	Outstanding int `json:"outstanding"`
-	// From sending to receipt, of the records that were received in the interval.
+	// From sending to receipt, of the records that were received in the interval. For a commit, until its response.
 	Delivery    latencies `json:"delivery"`
 	Failures    int       `json:"failures"`
 	LastFailure string    `json:"last_failure"`
@@ -36,7 +36,7 @@ func summarize(times []time.Duration) latencies {
 	return latencies{len(times), percentile(0.5), percentile(0.99)}
 }
 
-// A tally collects the next report from all services.
+// A tally collects the next report from all clients.
 type tally struct {
 	lock       sync.Mutex
 	next       report
