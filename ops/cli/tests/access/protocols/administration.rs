@@ -46,6 +46,7 @@ fn users_and_rules_change_in_the_callers_name_and_no_password_shows() {
     assert_eq!(
         expect(me(SECRET), 200),
         json!({ "principal": "User:<b>/ä", "loginRequired": true, "rulesApply": true,
+                "signedOn": false, "roles": [], "unmatchedGroups": [],
                 "cluster": [], "topic": ["read", "describe"], "group": [] })
     );
 
