@@ -87,6 +87,11 @@ impl Clock {
         self.started + end_of_slot(self.started.elapsed(), wait)
     }
 
+    /// Returns the next time at which the longest slots of [`Clock::shared_deadline`] end.
+    pub fn next_shared_time(&self) -> Instant {
+        self.started + Duration::from_millis((self.now_ms() + 1).next_multiple_of(SLOT_MAX_MS))
+    }
+
     /// Compares the wall clock with the cluster's time, as received from the controller (`None`: there is
     /// none), and tells the store if the time is unknown or has jumped.
     pub fn compare(&self, cluster_ms: Option<i64>, store: &Store) -> Option<ClockNotice> {

@@ -9,6 +9,7 @@ pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;
 pub(crate) mod fatal_exit;
+mod low_water;
 pub(crate) mod metadata;
 mod permissions;
 pub(crate) mod pool;
@@ -18,7 +19,7 @@ mod slow_reader;
 mod socket;
 pub(crate) mod throttle;
 
-pub use socket::{Socket, WritePinned};
+pub use socket::{DeferReads, Socket, WritePinned};
 
 use crate::config::NodeConfig;
 use futures::future::BoxFuture;

@@ -4,7 +4,8 @@
 //! client that reads a few kilobytes a second would look like one that reads nothing. The kernel accepts a write as soon
 //! as there is any room, so a writer that waits tries again from time to time.
 
-use super::WritePinned;
+use super::low_water::LowWaterMark;
+use super::{DeferReads, WritePinned};
 use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
@@ -24,11 +25,12 @@ pub struct EagerWrites {
     remote: Arc<str>,
     /// Set while a write waits.
     retry: Option<Pin<Box<Sleep>>>,
+    low_water_mark: LowWaterMark,
 }
 
 impl EagerWrites {
     pub fn new(socket: TcpStream, remote: Arc<str>) -> Self {
-        EagerWrites { socket, remote, retry: None }
+        EagerWrites { socket, remote, retry: None, low_water_mark: LowWaterMark::default() }
     }
 
     /// Returns the result of a write, or repeats it with `write` if it has waited long enough.
@@ -72,7 +74,17 @@ impl AsyncRead for EagerWrites {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, buf)
+        let EagerWrites { socket, low_water_mark, .. } = &mut *self;
+        if low_water_mark.read_missed(socket, buf)? {
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(socket).poll_read(cx, buf)
+    }
+}
+
+impl DeferReads for EagerWrites {
+    fn set_low_water_mark(&mut self, bytes: usize) {
+        self.low_water_mark.set(&self.socket, bytes);
     }
 }
 

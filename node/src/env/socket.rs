@@ -8,8 +8,17 @@ use strandline_storage::disk::PinnedBytes;
 use tokio::io::AsyncWrite;
 
 /// An accepted connection.
-pub trait Socket: Io + WritePinned {}
-impl<T: Io + WritePinned> Socket for T {}
+pub trait Socket: Io + WritePinned + DeferReads {}
+impl<T: Io + WritePinned + DeferReads> Socket for T {}
+
+/// A reader that need not be woken for a few bytes. Only a real socket defers them; the default does nothing.
+pub trait DeferReads {
+    /// Lets a read wait until `bytes` have arrived, or the connection ends. A new connection has the mark 1.
+    fn set_low_water_mark(&mut self, _bytes: usize) {}
+}
+
+impl DeferReads for BoxedIo {}
+impl DeferReads for tokio::io::Empty {}
 
 /// A writer of [`PinnedBytes`] bytes. Only a real socket avoids the copy; the default reads and writes them.
 pub trait WritePinned: AsyncWrite + Unpin {

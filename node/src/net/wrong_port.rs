@@ -7,7 +7,7 @@
 use super::first_bytes::send_and_close;
 use super::tls::Cause;
 use crate::config::TlsListener;
-use crate::env::{Socket, WritePinned};
+use crate::env::{DeferReads, Socket, WritePinned};
 use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
@@ -134,6 +134,12 @@ impl AsyncRead for ScreenedIo {
         }
         self.refusal = None;
         Poll::Ready(Ok(()))
+    }
+}
+
+impl DeferReads for ScreenedIo {
+    fn set_low_water_mark(&mut self, bytes: usize) {
+        self.io.set_low_water_mark(bytes);
     }
 }
 

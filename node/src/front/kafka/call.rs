@@ -3,6 +3,7 @@
 use super::KafkaFront;
 use super::encoded_response::EncodedResponse;
 use super::late_requests::Connection;
+use super::quiet::QuietPoll;
 use super::requests::{self, SupportedApi};
 use super::shape::{self, ShapeError};
 use crate::access::{LoginError, Permissions};
@@ -12,6 +13,7 @@ use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Reason why a request gets no response, and the connection is closed.
@@ -232,6 +234,21 @@ impl Call {
             frame.advance(frame.len() - left);
         }
         Ok(call(Some(supported), &client_id, frame))
+    }
+}
+
+/// The reason why a connection is not read for a while after a request.
+pub enum Pause {
+    None,
+    /// The client has exceeded its quota (KIP-219).
+    Throttled(Duration),
+    Quiet(QuietPoll),
+}
+
+impl Pause {
+    /// The pause of a client that is throttled for this time, which may be zero.
+    pub fn for_quota(throttled: Duration) -> Self {
+        if throttled.is_zero() { Pause::None } else { Pause::Throttled(throttled) }
     }
 }
 

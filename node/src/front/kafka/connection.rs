@@ -18,7 +18,7 @@
 
 use super::KafkaFront;
 use super::api::produce;
-use super::call::{Call, PendingResponse, Refusal};
+use super::call::{Call, Pause, PendingResponse, Refusal};
 use super::dispatch;
 use super::frame::{FrameError, Frames};
 use super::late_requests::Connection;
@@ -27,7 +27,7 @@ use super::refused_batches::RefusedBatches;
 use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
-use crate::env::WritePinned;
+use crate::env::{DeferReads, WritePinned};
 use crate::front::receiving::{self, BudgetPart};
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
@@ -180,7 +180,7 @@ impl Drop for ResetAtStop<'_> {
 }
 
 /// Reads and handles requests until the connection ends.
-async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
+async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
     front: &Arc<KafkaFront>,
     remote: &Arc<str>,
     io: R,
@@ -222,6 +222,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
             frames.set_limit(limit(&login));
             continue;
         }
+        let frame_bytes = frame.len();
         let call = Call::parse(front, &connection, login.permissions(), frame)?;
         login.admit(call.key())?;
         let client = call.name();
@@ -248,7 +249,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
             responses.during(Box::pin(part.grow(bytes, bytes)).as_mut()).await?;
         }
         // Boxed, so that an idle connection needs no memory for its largest request.
-        let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
+        let (pending, pause) = if call.key() == Some(ApiKey::Produce) {
             let starting = Box::pin(produce::start(call, &mut overdraft, &mut refusals, frames.closed()));
             responses.during(pin!(offload::run_if(built.is_some(), starting))).await??
         } else {
@@ -258,9 +259,8 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
                 _ => Box::pin(dispatch::handle(call)),
             };
             let handling = if built.is_some() { offload::run(handling).boxed() } else { handling };
-            let (response, throttled) =
-                responses.during(pin!(while_connected(&mut frames, handling))).await??;
-            (PendingResponse::Ready(response), throttled)
+            let (response, pause) = responses.during(pin!(while_connected(&mut frames, handling))).await??;
+            (PendingResponse::Ready(response), pause)
         };
         drop((held, built));
         frames.set_limit(limit(&login));
@@ -280,8 +280,15 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         }
         if overdraft.owed().is_some() {
             responses.during(Box::pin(overdraft.repay()).as_mut()).await?;
-        } else if !throttled.is_zero() {
-            responses.during(pin!(tokio::time::sleep(throttled))).await?;
+            continue;
+        }
+        match pause {
+            Pause::None => {}
+            Pause::Throttled(throttled) => responses.during(pin!(tokio::time::sleep(throttled))).await?,
+            Pause::Quiet(poll) => {
+                let until = front.context().clock.next_shared_time();
+                responses.during(pin!(poll.pause(&mut frames, frame_bytes, until))).await??;
+            }
         }
     }
 }

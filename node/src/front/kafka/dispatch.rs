@@ -1,39 +1,39 @@
 //! Starts the handler of a request, with its meters and span.
 
 use super::api;
-use super::call::{Call, Refusal};
+use super::call::{Call, Pause, Refusal};
 use super::encoded_response::EncodedResponse;
 use super::{requests, versions};
 use crate::front::spans;
 use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError;
-use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-/// Handles Fetch. The second value is the time for which the client is throttled after the response.
-/// A long poll ends early when `memory_wanted` completes.
+/// Handles Fetch. A long poll ends early when `memory_wanted` completes.
 pub async fn fetch(
     call: Call,
     memory_wanted: BoxFuture<'_, ()>,
-) -> Result<(EncodedResponse, Duration), Refusal> {
+) -> Result<(EncodedResponse, Pause), Refusal> {
     let began = Instant::now();
-    let (response, throttled) = api::fetch::fetch(&call, memory_wanted).await?;
+    let (response, pause) = api::fetch::fetch(&call, memory_wanted).await?;
     let meters = &call.context().meters.kafka.fetch;
     meters.took.record(began.elapsed());
-    meters.throttle(throttled);
-    Ok((response, throttled))
+    if let Pause::Throttled(throttled) = pause {
+        meters.throttle(throttled);
+    }
+    Ok((response, pause))
 }
 
-/// Handles every request except Produce and Fetch. Those alone throttle a client, so the second value is zero.
-pub async fn handle(call: Call) -> Result<(EncodedResponse, Duration), Refusal> {
+/// Handles every request except Produce and Fetch. No pause follows them.
+pub async fn handle(call: Call) -> Result<(EncodedResponse, Pause), Refusal> {
     let Some(key) = call.key() else {
         // Every client understands version 0 (KIP-511).
         let unsupported = ResponseError::UnsupportedVersion.code();
         let response = versions::api_versions(&call).with_error_code(unsupported);
-        return Ok((call.encode_as(&response, 0)?, Duration::ZERO));
+        return Ok((call.encode_as(&response, 0)?, Pause::None));
     };
     call.context().meters.kafka.called(key);
     let span = spans::call("kafka", || format!("{key:?}"));
-    Ok((requests::respond(&call, key).instrument(span).await?, Duration::ZERO))
+    Ok((requests::respond(&call, key).instrument(span).await?, Pause::None))
 }

@@ -10,6 +10,7 @@
 //! send that request only on their first connection, and would retry a large one on the others forever. So the limit
 //! applies only before a required login, which the invariants make safe.
 
+use crate::env::DeferReads;
 use crate::front::receiving::{Budget, BudgetPart};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io;
@@ -67,6 +68,19 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
+    }
+
+    /// See [`DeferReads::set_low_water_mark`].
+    pub fn set_low_water_mark(&mut self, bytes: usize)
+    where
+        R: DeferReads,
+    {
+        self.io.set_low_water_mark(bytes);
+    }
+
+    /// Whether no byte of the next frame has arrived.
+    pub fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
     }
 
     /// Whether a frame has arrived in part.

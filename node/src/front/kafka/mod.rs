@@ -23,6 +23,7 @@ mod fetch_set;
 pub(crate) mod frame;
 mod late_requests;
 mod listener;
+mod quiet;
 mod redirects;
 mod refused_batches;
 pub mod requests;

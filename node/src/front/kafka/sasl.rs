@@ -9,7 +9,7 @@
 //! Where clients must log in, only these requests and ApiVersions are served before.
 
 use super::KafkaFront;
-use super::call::{Call, Refusal};
+use super::call::{Call, Pause, Refusal};
 use super::encoded_response::EncodedResponse;
 use super::listener::UnauthenticatedConnection;
 use crate::access::{
@@ -239,12 +239,12 @@ impl Login {
     }
 
     /// Handles SaslHandshake and SaslAuthenticate.
-    pub async fn handle(&mut self, call: Call) -> Result<(EncodedResponse, Duration), Refusal> {
+    pub async fn handle(&mut self, call: Call) -> Result<(EncodedResponse, Pause), Refusal> {
         let response = match call.key() {
             Some(ApiKey::SaslHandshake) => call.encode(&self.handshake(&call, &call.decode()?))?,
             _ => call.encode(&self.authenticate(call.decode()?).await?)?,
         };
-        Ok((response, Duration::ZERO))
+        Ok((response, Pause::None))
     }
 
     fn handshake(&mut self, call: &Call, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {

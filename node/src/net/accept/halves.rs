@@ -1,7 +1,7 @@
 //! Separate handles for reading and writing a connection. Those of `tokio::io::split` cannot write pinned bytes.
 
 use super::ServedIo;
-use crate::env::WritePinned;
+use crate::env::{DeferReads, WritePinned};
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,7 +14,7 @@ struct Half(Arc<Mutex<ServedIo>>);
 
 impl ServedIo {
     /// Returns the reading and the writing half. The connection closes when both are dropped.
-    pub fn split(self) -> (impl AsyncRead + Unpin + Send, impl WritePinned + Send) {
+    pub fn split(self) -> (impl AsyncRead + DeferReads + Unpin + Send, impl WritePinned + Send) {
         let io = Arc::new(Mutex::new(self));
         (Half(io.clone()), Half(io))
     }
@@ -49,6 +49,12 @@ impl AsyncWrite for Half {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.0.lock()).poll_shutdown(cx)
+    }
+}
+
+impl DeferReads for Half {
+    fn set_low_water_mark(&mut self, bytes: usize) {
+        self.0.lock().set_low_water_mark(bytes);
     }
 }
 

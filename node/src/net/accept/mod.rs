@@ -22,7 +22,7 @@ use super::notices::Notices;
 use super::tls::{Cause, EstablishedConnection, HandshakeFailure, Handshakes, ListenerTls};
 use super::wrong_port;
 use crate::config::TlsListener;
-use crate::env::{AcceptedSocket, Listener, Socket, WritePinned};
+use crate::env::{AcceptedSocket, DeferReads, Listener, Socket, WritePinned};
 use bytes::Bytes;
 use closing::ClosedConnections;
 use futures::future::BoxFuture;
@@ -600,6 +600,12 @@ impl AsyncWrite for ServedIo {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+impl DeferReads for ServedIo {
+    fn set_low_water_mark(&mut self, bytes: usize) {
+        self.io.set_low_water_mark(bytes);
     }
 }
 

@@ -7,11 +7,12 @@ use super::fetch_response::{FetchResponseFields, PartitionResponse, Records};
 use super::{NONE, Node, epoch_of, node_of};
 use crate::access::quota::{MAX_MUTE, Traffic};
 use crate::error::ServeError;
-use crate::front::kafka::call::{Call, Refusal};
+use crate::front::kafka::call::{Call, Pause, Refusal};
 use crate::front::kafka::codes::code;
 use crate::front::kafka::encoded_response::EncodedResponse;
 use crate::front::kafka::fetch_session::{FetchSessionRequest, NO_SESSION, SessionFetch};
 use crate::front::kafka::fetch_set::{Entry, FetchPosition, FetchSet, Key, TopicKey};
+use crate::front::kafka::quiet::QuietPoll;
 use crate::front::spans;
 use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
@@ -76,6 +77,13 @@ struct ReadEnd {
     load: Option<Load>,
 }
 
+/// The last reads of a fetch, with the memory of their records.
+struct WaitResult {
+    read: Vec<Read>,
+    memory: Reservation,
+    quiet: Option<QuietPoll>,
+}
+
 impl Read {
     fn new(entry: &Entry, response: PartitionResponse, end: ReadEnd, request: &FetchRequest) -> Self {
         let is_urgent =
@@ -96,7 +104,7 @@ impl Read {
 pub async fn fetch(
     call: &Call,
     memory_wanted: BoxFuture<'_, ()>,
-) -> Result<(EncodedResponse, Duration), Refusal> {
+) -> Result<(EncodedResponse, Pause), Refusal> {
     let request: FetchRequest = call.decode()?;
     let wanted = wanted(call, &request);
     // Followers may not fetch on a listener for clients (CVE-2018-1288).
@@ -106,10 +114,7 @@ pub async fn fetch(
             .into_iter()
             .map(|(key, _)| (key.topic, PartitionResponse::error(key.partition, refused)))
             .collect();
-        return Ok((
-            encode(call, &request, (refused, NO_SESSION), partitions, Duration::ZERO),
-            Duration::ZERO,
-        ));
+        return Ok((encode(call, &request, (refused, NO_SESSION), partitions, Duration::ZERO), Pause::None));
     }
     let context = call.context();
     let session_request = FetchSessionRequest {
@@ -125,15 +130,12 @@ pub async fn fetch(
     let mut begun = match begun {
         Ok(begun) => begun,
         Err(code) => {
-            return Ok((
-                encode(call, &request, (code, NO_SESSION), Vec::new(), Duration::ZERO),
-                Duration::ZERO,
-            ));
+            return Ok((encode(call, &request, (code, NO_SESSION), Vec::new(), Duration::ZERO), Pause::None));
         }
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
-    let (mut read, memory) = wait(call, &request, &mut begun, memory_wanted).await;
+    let WaitResult { mut read, memory, quiet } = wait(call, &request, &mut begun, memory_wanted).await;
     let quota_delay =
         call.admit(Traffic::Consumed, read.iter().map(|read| read.response.records.len()).sum(), MAX_MUTE);
     let with_records = read.iter().filter(|read| !read.response.records.is_empty());
@@ -164,7 +166,9 @@ pub async fn fetch(
         .filter(|read| read.is_news || !incremental)
         .map(|read| (read.key.topic, read.response))
         .collect();
-    Ok((encode(call, &request, (NONE, session), partitions, throttled).holding(memory.send()), throttled))
+    let response = encode(call, &request, (NONE, session), partitions, throttled).holding(memory.send());
+    // A response without records is never throttled.
+    Ok((response, quiet.map_or(Pause::for_quota(throttled), Pause::Quiet)))
 }
 
 /// Converts the isolation level of a Fetch or ListOffsets request.
@@ -246,7 +250,7 @@ async fn wait(
     request: &FetchRequest,
     begun: &mut SessionFetch,
     memory_wanted: BoxFuture<'_, ()>,
-) -> (Vec<Read>, Reservation) {
+) -> WaitResult {
     let mut memory_wanted = memory_wanted.fuse();
     let context = call.context();
     let partitions = &mut *begun.partitions;
@@ -273,7 +277,7 @@ async fn wait(
         let has_bytes = !wait.missed(loads, bytes == 0) && (bytes >= min_bytes || is_full);
         let is_enough = partitions.is_empty() || has_bytes || read.iter().any(|read| read.is_urgent);
         if is_enough || memory.is_short() || wait.is_over() {
-            return (read, memory);
+            return WaitResult { read, memory, quiet: None };
         }
         for unchanged in read.iter().filter(|read| begun.incremental && read.is_lasting && !read.is_news) {
             partitions.settle(unchanged.number);
@@ -286,7 +290,7 @@ async fn wait(
         wait.changed_or_cut_short(&mut memory_wanted).await;
         // No partition has changed, so the result still holds. This is how most fetches of a quiet consumer end.
         if wait.has_timed_out() {
-            return (read, memory);
+            return WaitResult { read, memory, quiet: QuietPoll::new(max_wait, partitions.waiter()) };
         }
     }
 }

@@ -4,7 +4,7 @@ use super::{NONE, Node, node_of, text, topic_name, topic_of, wire_id};
 use crate::access::quota::{MAX_MUTE, QuotaDelay, Traffic};
 use crate::context::meters::SentVolume;
 use crate::error::ServeError;
-use crate::front::kafka::call::{Call, DeferredResponse, PendingResponse, Refusal};
+use crate::front::kafka::call::{Call, DeferredResponse, Pause, PendingResponse, Refusal};
 use crate::front::kafka::codes::{code, produce_code};
 use crate::front::kafka::refused_batches::{BatchSequence, RefusedBatches};
 use crate::front::spans;
@@ -73,7 +73,7 @@ pub async fn start(
     overdraft: &mut Overdraft,
     refusals: &mut RefusedBatches,
     client_gone: impl Future<Output = ()>,
-) -> Result<(PendingResponse, Duration), Refusal> {
+) -> Result<(PendingResponse, Pause), Refusal> {
     let began = Instant::now();
     let request: ProduceRequest = call.decode()?;
     let bytes: usize = request
@@ -118,7 +118,7 @@ pub async fn start(
         let _ = deferred.map(|deferred| settled.send(deferred));
     };
     begin(call, request, quota_delay.err(), refusals, client_gone, finish).await;
-    Ok((PendingResponse::Later(settling), throttled))
+    Ok((PendingResponse::Later(settling), Pause::for_quota(throttled)))
 }
 
 /// Waits until the quota admits records that their producer would not send again. If other requests need the memory,
