@@ -185,12 +185,17 @@ fn a_waiting_fetch_returns_when_records_arrive_and_later_requests_follow_it() {
 // A session does not read quiet partitions again. Each test below makes a change that it must notice nevertheless.
 
 const LONG_POLL_MS: i32 = 25_000;
+/// A wait after which the node expects a consumer to repeat its request.
+const QUIET_POLL_MS: i32 = 1_000;
+const QUIET_POLL: Duration = Duration::from_millis(QUIET_POLL_MS as u64);
 
 /// A consumer of the topic `t`.
 struct Consumer {
     wire: Wire,
     session: i32,
     epoch: i32,
+    /// That of the last request.
+    correlation: i32,
 }
 
 impl Consumer {
@@ -198,7 +203,7 @@ impl Consumer {
     async fn at_end(mut wire: Wire, partitions: i32) -> Self {
         let topics = (0..partitions).flat_map(|partition| fetch("t", partition, 1).topics).collect();
         let full = wire.ask(12, &fetch("t", 0, 1).with_topics(topics).with_session_epoch(0)).await;
-        let mut consumer = Consumer { wire, session: full.session_id, epoch: 0 };
+        let mut consumer = Consumer { wire, session: full.session_id, epoch: 0, correlation: 0 };
         for _ in 0..2 {
             assert!(consumer.poll(vec![], 10).await.is_empty());
         }
@@ -208,11 +213,13 @@ impl Consumer {
     async fn send(&mut self, changed: Vec<FetchTopic>, max_wait_ms: i32) {
         self.epoch += 1;
         let request = fetch("t", 0, 0).with_topics(changed).with_max_wait_ms(max_wait_ms);
-        self.wire.send(12, &request.with_session_id(self.session).with_session_epoch(self.epoch)).await;
+        let request = request.with_session_id(self.session).with_session_epoch(self.epoch);
+        self.correlation = self.wire.send(12, &request).await;
     }
 
     async fn receive(&mut self) -> Vec<PartitionData> {
-        let (_, response) = self.wire.receive::<FetchRequest>(12).await;
+        let (correlation, response) = self.wire.receive::<FetchRequest>(12).await;
+        assert_eq!(correlation, self.correlation);
         assert_eq!((response.error_code, response.session_id), (0, self.session));
         response.responses.into_iter().flat_map(|topic| topic.partitions).collect()
     }
@@ -220,6 +227,15 @@ impl Consumer {
     async fn poll(&mut self, changed: Vec<FetchTopic>, max_wait_ms: i32) -> Vec<PartitionData> {
         self.send(changed, max_wait_ms).await;
         self.receive().await
+    }
+
+    /// Polls until the node expects the same request again. Each poll must wait for its whole time.
+    async fn fall_quiet(&mut self) {
+        for _ in 0..3 {
+            let began = Instant::now();
+            assert!(self.poll(vec![], QUIET_POLL_MS).await.is_empty());
+            assert!(began.elapsed() >= QUIET_POLL);
+        }
     }
 
     /// Makes a change during a long poll, which must end early with one partition.
@@ -245,6 +261,13 @@ fn has_records(partition: &PartitionData) -> bool {
 
 async fn write(wire: &mut Wire, partition: i32) {
     assert_eq!(wire.produce_until_taken(9, &produce("t", partition, -1, batch(&["a"]))).await.error_code, 0);
+}
+
+async fn delete_first_record(wire: &mut Wire) {
+    let partition = DeleteRecordsPartition::default().with_offset(1);
+    let topic = DeleteRecordsTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
+    let deleted = wire.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await;
+    assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
 }
 
 /// Creates `t` with one record in each partition.
@@ -277,6 +300,57 @@ fn records_are_returned_until_the_consumer_moves_on() {
 }
 
 #[test]
+fn a_repeated_poll_gets_the_records_that_arrive_before_or_during_it() {
+    on_one_node(async |node| {
+        let (mut wire, mut consumer) = quiet_topic(node).await;
+        consumer.fall_quiet().await;
+        let began = Instant::now();
+        write(&mut wire, 0).await;
+        assert!(has_records(&only(consumer.poll(vec![], QUIET_POLL_MS).await)));
+        assert!(began.elapsed() < QUIET_POLL);
+
+        assert!(consumer.poll(fetch("t", 0, 2).topics, 10).await.is_empty());
+        consumer.fall_quiet().await;
+        let began = Instant::now();
+        consumer.send(vec![], QUIET_POLL_MS).await;
+        tokio::time::sleep(QUIET_POLL / 2).await;
+        write(&mut wire, 1).await;
+        assert!(has_records(&only(consumer.receive().await)));
+        assert!(began.elapsed() < QUIET_POLL);
+    });
+}
+
+#[test]
+fn a_change_without_records_does_not_begin_the_wait_of_a_repeated_poll_again() {
+    on_one_node(async |node| {
+        let (mut wire, mut consumer) = quiet_topic(node).await;
+        consumer.fall_quiet().await;
+        let began = Instant::now();
+        consumer.send(vec![], QUIET_POLL_MS).await;
+        tokio::time::sleep(QUIET_POLL / 2).await;
+        delete_first_record(&mut wire).await;
+        assert_eq!(only(consumer.receive().await).log_start_offset, 1);
+        assert!((QUIET_POLL..QUIET_POLL * 5 / 4).contains(&began.elapsed()), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_repeated_poll_is_refused_if_another_connection_has_used_or_ended_its_session() {
+    on_one_node(async |node| {
+        let (mut wire, _) = quiet_topic(node).await;
+        for (ends, error) in [(false, InvalidFetchSessionEpoch), (true, FetchSessionIdNotFound)] {
+            let mut consumer = Consumer::at_end(Wire::introduced(node).await, 2).await;
+            consumer.fall_quiet().await;
+            let epoch = if ends { -1 } else { consumer.epoch + 1 };
+            let request = fetch("t", 0, 1).with_session_id(consumer.session).with_session_epoch(epoch);
+            assert_eq!(wire.ask(12, &request.with_max_wait_ms(10)).await.error_code, 0);
+            consumer.send(vec![], QUIET_POLL_MS).await;
+            assert_eq!(consumer.wire.receive::<FetchRequest>(12).await.1.error_code, error.code());
+        }
+    });
+}
+
+#[test]
 fn a_new_position_in_a_quiet_partition_is_read() {
     on_one_node(async |node| {
         let (_, mut consumer) = quiet_topic(node).await;
@@ -292,10 +366,7 @@ fn a_new_position_in_a_quiet_partition_is_read() {
 fn a_log_start_that_a_client_has_moved_is_reported_once() {
     on_one_node(async |node| {
         let (mut wire, mut consumer) = quiet_topic(node).await;
-        let partition = DeleteRecordsPartition::default().with_offset(1);
-        let topic = DeleteRecordsTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
-        let deleted = wire.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await;
-        assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
+        delete_first_record(&mut wire).await;
         assert_eq!(only(consumer.poll(vec![], 10).await).log_start_offset, 1);
         assert!(consumer.poll(vec![], 10).await.is_empty());
     });
@@ -440,9 +511,9 @@ fn another_user_and_a_changed_rule_are_checked_at_the_next_request() {
                 consumer.wire = log_in(node, user, "secret").await;
                 assert_eq!(only(consumer.poll(vec![], 10).await).error_code, code);
             }
-            assert!(consumer.poll(vec![], 10).await.is_empty());
+            consumer.fall_quiet().await;
             add_rules(&mut admin, vec![rule("alice", TOPIC, LITERAL, "t", READ, DENY)]).await;
-            assert_eq!(only(consumer.poll(vec![], 10).await).error_code, denied);
+            assert_eq!(only(consumer.poll(vec![], QUIET_POLL_MS).await).error_code, denied);
         },
     );
 }

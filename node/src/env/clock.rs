@@ -84,7 +84,12 @@ impl Clock {
     /// Returns a time at least `wait` from now, and later by at most a tenth of it and [`SLOT_MAX_MS`]. Such times
     /// fall on common slots, so that one wake-up of a thread ends many waits.
     pub fn shared_deadline(&self, wait: Duration) -> Instant {
-        self.started + end_of_slot(self.started.elapsed(), wait)
+        self.shared_deadline_after(Instant::now(), wait)
+    }
+
+    /// Like [`Clock::shared_deadline`], for a wait that has begun.
+    pub fn shared_deadline_after(&self, began: Instant, wait: Duration) -> Instant {
+        self.started + end_of_slot(began - self.started, wait)
     }
 
     /// Returns the next time at which the longest slots of [`Clock::shared_deadline`] end.

@@ -15,7 +15,6 @@ use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
 use strandline_record::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
-const MAX_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// Partitions of one request that are searched at the same time, if searches may wait for a bucket.
 const REMOTE_LOOKUPS_AT_ONCE: usize = 16;
 
@@ -42,14 +41,21 @@ pub struct FetchWait<'a> {
 impl<'a> FetchWait<'a> {
     /// A fetch of more partitions is searched for repeated ones, because each mention may read the disk.
     pub const UNCOUNTED_PARTITIONS: usize = 20_000;
+    /// Longest wait, whatever the request asks for.
+    pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
     pub fn new(service: &'a Service, max_wait: Duration) -> Self {
-        Self::with_waiter(service, max_wait, FetchWaiter::new())
+        Self::with_waiter(service, Instant::now(), max_wait, FetchWaiter::new())
     }
 
-    /// Begins the wait of a caller that registers `waiter` itself, in place of [`FetchWait::watch`].
-    pub fn with_waiter(service: &'a Service, max_wait: Duration, waiter: Arc<FetchWaiter>) -> Self {
-        let deadline = service.context().clock.shared_deadline(max_wait.min(MAX_FETCH_WAIT));
+    /// Continues the wait of a caller that registers `waiter` itself, in place of [`FetchWait::watch`].
+    pub fn with_waiter(
+        service: &'a Service,
+        began: Instant,
+        max_wait: Duration,
+        waiter: Arc<FetchWaiter>,
+    ) -> Self {
+        let deadline = service.context().clock.shared_deadline_after(began, max_wait.min(Self::MAX_WAIT));
         FetchWait {
             service,
             waiter,

@@ -137,6 +137,11 @@ impl Call {
         })
     }
 
+    /// The encoded request, without its header.
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
     /// Lets go of the frame once the request is decoded, and returns the size of its body in bytes.
     pub fn release_body(&mut self) -> usize {
         std::mem::take(&mut self.body).len()

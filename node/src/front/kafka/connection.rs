@@ -200,6 +200,7 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
     let mut overdraft = Overdraft::default();
     let mut refusals = RefusedBatches::default();
     let mut reset: Option<ResetAtStop<'_>> = None;
+    let mut quiet_poll = None;
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
         responses.until_few_are_outstanding().await?;
@@ -216,6 +217,7 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
         }
         // The frame's part of the budget is returned once the request has been started or has its response.
         let Some((frame, held)) = frames.take() else { continue };
+        let last_poll = quiet_poll.take();
         if login.is_raw() {
             let response = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
             responses.push(PendingResponse::Ready(response));
@@ -254,7 +256,9 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
             responses.during(pin!(offload::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {
-                Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call, memory_wanted(&held, built.as_ref()))),
+                Some(ApiKey::Fetch) => {
+                    Box::pin(dispatch::fetch(call, last_poll, memory_wanted(&held, built.as_ref())))
+                }
                 key if login.handles(key) => Box::pin(login.handle(call)),
                 _ => Box::pin(dispatch::handle(call)),
             };
@@ -288,6 +292,7 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
             Pause::Quiet(poll) => {
                 let until = front.context().clock.next_shared_time();
                 responses.during(pin!(poll.pause(&mut frames, frame_bytes, until))).await??;
+                quiet_poll = Some(poll);
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::api;
 use super::call::{Call, Pause, Refusal};
 use super::encoded_response::EncodedResponse;
+use super::quiet::QuietPoll;
 use super::{requests, versions};
 use crate::front::spans;
 use futures::future::BoxFuture;
@@ -10,14 +11,23 @@ use kafka_protocol::error::ResponseError;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-/// Handles Fetch. A long poll ends early when `memory_wanted` completes.
+/// Handles Fetch. A long poll ends early when `memory_wanted` completes. `last_poll` is the connection's previous
+/// request, if that was a quiet one.
 pub async fn fetch(
     call: Call,
+    last_poll: Option<QuietPoll>,
     memory_wanted: BoxFuture<'_, ()>,
 ) -> Result<(EncodedResponse, Pause), Refusal> {
     let began = Instant::now();
-    let (response, pause) = api::fetch::fetch(&call, memory_wanted).await?;
     let meters = &call.context().meters.kafka.fetch;
+    if let Some(mut poll) = last_poll
+        && let Some(response) = poll.repeat(&call).await
+    {
+        meters.took.record(began.elapsed());
+        return Ok((response, Pause::Quiet(poll)));
+    }
+    // Boxed, so that a repeated poll needs no memory for it.
+    let (response, pause) = Box::pin(api::fetch::fetch(&call, began, memory_wanted)).await?;
     meters.took.record(began.elapsed());
     if let Pause::Throttled(throttled) = pause {
         meters.throttle(throttled);

@@ -70,6 +70,14 @@ struct Session {
     used_ms: u64,
 }
 
+impl Session {
+    /// Notes that a request has used the epoch.
+    fn advance(&mut self, now_ms: u64) {
+        self.used_ms = now_ms;
+        self.epoch = if self.epoch == i32::MAX { 1 } else { self.epoch + 1 };
+    }
+}
+
 /// The sessions of this node.
 #[derive(Debug)]
 pub struct Sessions {
@@ -136,8 +144,7 @@ impl Sessions {
         for key in forgotten {
             partitions.forget(key);
         }
-        session.used_ms = request.now_ms;
-        session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
+        session.advance(request.now_ms);
         let added = partitions.len().saturating_sub(session.partition_slots.amount());
         let has_room = added == 0 || self.partition_slots.has_room(session.partition_slots.owner(), added);
         session.partition_slots.resize(partitions.len());
@@ -150,6 +157,16 @@ impl Sessions {
             return Ok(SessionFetch { session: NO_SESSION, incremental: false, partitions });
         }
         Ok(SessionFetch { session: request.session, incremental: true, partitions })
+    }
+
+    /// Applies a request that neither changes nor reads a partition. Returns `false` if the session does not expect it.
+    pub fn repeat(&mut self, id: i32, epoch: i32, now_ms: u64) -> bool {
+        let Some(session) = self.sessions.get_mut(&id) else { return false };
+        let is_expected = session.epoch == epoch && session.partitions.is_some();
+        if is_expected {
+            session.advance(now_ms);
+        }
+        is_expected
     }
 
     fn begin_full(

@@ -153,6 +153,11 @@ impl FetchSet {
         self.entries.is_empty()
     }
 
+    /// Returns the `Image::access_changed_at` for which all entries are settled, or `None` if one is due.
+    pub fn settled_for(&self) -> Option<u64> {
+        self.due.is_empty().then_some(self.authorized.1)
+    }
+
     /// The partition that was added first.
     pub fn first(&self) -> Option<&Key> {
         self.entries.values().next().map(|entry| &entry.key)

@@ -26,6 +26,7 @@ mod listener;
 mod quiet;
 mod redirects;
 mod refused_batches;
+mod repeated_fetch;
 pub mod requests;
 mod responses;
 mod sasl;

@@ -7,7 +7,10 @@
 //! and the end of the connection. Any other request waits for at most one slot (32 ms), on a connection where it might
 //! have waited for a whole poll.
 
+use super::call::Call;
+use super::encoded_response::EncodedResponse;
 use super::frame::{FrameError, Frames, LENGTH_BYTES};
+use super::repeated_fetch::RepeatedFetch;
 use crate::env::DeferReads;
 use crate::front::receiving::SMALL_REQUEST_BYTES;
 use crate::partition::FetchWaiter;
@@ -23,18 +26,33 @@ const POLL_MIN: Duration = Duration::from_millis(500);
 pub struct QuietPoll {
     /// Still registered with the poll's partitions.
     waiter: Arc<FetchWaiter>,
+    max_wait: Duration,
+    repeated: Option<RepeatedFetch>,
 }
 
 impl QuietPoll {
     /// Returns `None` if the poll is too short for a pause.
     pub fn new(max_wait: Duration, waiter: &Arc<FetchWaiter>) -> Option<Self> {
-        (max_wait >= POLL_MIN).then(|| QuietPoll { waiter: waiter.clone() })
+        (max_wait >= POLL_MIN).then(|| QuietPoll { waiter: waiter.clone(), max_wait, repeated: None })
+    }
+
+    /// Lets [`QuietPoll::repeat`] serve the next request, if it is the same.
+    pub fn expect(&mut self, repeated: RepeatedFetch) {
+        self.repeated = Some(repeated);
+    }
+
+    /// Serves the connection's next request if it repeats this poll, with the same result. It may wait even if it then
+    /// returns `None`.
+    pub async fn repeat(&mut self, call: &Call) -> Option<EncodedResponse> {
+        let repeated = self.repeated.as_mut()?;
+        let epoch = repeated.next_epoch(call)?;
+        repeated.respond(call, epoch, self.max_wait, &self.waiter).await
     }
 
     /// Begins the pause after a poll of `frame_bytes`, and returns the wait for its end. Call it before the response is
     /// written, because the next request may follow at once.
     pub fn pause<R: AsyncRead + DeferReads + Unpin>(
-        self,
+        &self,
         frames: &mut Frames<R>,
         frame_bytes: usize,
         until: Instant,

@@ -13,6 +13,7 @@ use crate::front::kafka::encoded_response::EncodedResponse;
 use crate::front::kafka::fetch_session::{FetchSessionRequest, NO_SESSION, SessionFetch};
 use crate::front::kafka::fetch_set::{Entry, FetchPosition, FetchSet, Key, TopicKey};
 use crate::front::kafka::quiet::QuietPoll;
+use crate::front::kafka::repeated_fetch::RepeatedFetch;
 use crate::front::spans;
 use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
@@ -35,6 +36,7 @@ use strandline_record::{
     BatchBuilder, BatchHeader, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId, TopicId,
     TopicPartition, filler_batch,
 };
+use tokio::time::Instant;
 use uuid::Uuid;
 
 /// From this version on, topics are named by id.
@@ -100,9 +102,10 @@ impl Read {
     }
 }
 
-/// Serves a fetch. A long poll ends early when `memory_wanted` completes.
+/// Serves a fetch that was read at `began`. A long poll ends early when `memory_wanted` completes.
 pub async fn fetch(
     call: &Call,
+    began: Instant,
     memory_wanted: BoxFuture<'_, ()>,
 ) -> Result<(EncodedResponse, Pause), Refusal> {
     let request: FetchRequest = call.decode()?;
@@ -135,7 +138,7 @@ pub async fn fetch(
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
-    let WaitResult { mut read, memory, quiet } = wait(call, &request, &mut begun, memory_wanted).await;
+    let WaitResult { mut read, memory, quiet } = wait(call, &request, &mut begun, began, memory_wanted).await;
     let quota_delay =
         call.admit(Traffic::Consumed, read.iter().map(|read| read.response.records.len()).sum(), MAX_MUTE);
     let with_records = read.iter().filter(|read| !read.response.records.is_empty());
@@ -150,8 +153,10 @@ pub async fn fetch(
         read.clear();
     }
     let SessionFetch { session, incremental, .. } = begun;
+    let mut settled_for = None;
     if session != NO_SESSION {
         record(&mut begun.partitions, &read);
+        settled_for = begun.partitions.settled_for();
         call.front.sessions.lock().finish(begun);
     }
     let bytes: usize = read.iter().map(|read| read.response.records.len()).sum();
@@ -166,9 +171,22 @@ pub async fn fetch(
         .filter(|read| read.is_news || !incremental)
         .map(|read| (read.key.topic, read.response))
         .collect();
+    let is_repeatable = incremental && partitions.is_empty() && is_plain_poll(&request) && !span.is_traced();
     let response = encode(call, &request, (NONE, session), partitions, throttled).holding(memory.send());
     // A response without records is never throttled.
-    Ok((response, quiet.map_or(Pause::for_quota(throttled), Pause::Quiet)))
+    let Some(mut quiet) = quiet else { return Ok((response, Pause::for_quota(throttled))) };
+    if is_repeatable && let Some(access_changed_at) = settled_for {
+        quiet.expect(RepeatedFetch::new(call, &response, session, access_changed_at));
+    }
+    Ok((response, Pause::Quiet(quiet)))
+}
+
+/// Whether a request leaves its session unchanged, and asks for nothing but the changes of its partitions.
+fn is_plain_poll(request: &FetchRequest) -> bool {
+    request.topics.is_empty()
+        && request.forgotten_topics_data.is_empty()
+        && request.rack_id.is_empty()
+        && request.unknown_tagged_fields.is_empty()
 }
 
 /// Converts the isolation level of a Fetch or ListOffsets request.
@@ -249,6 +267,7 @@ async fn wait(
     call: &Call,
     request: &FetchRequest,
     begun: &mut SessionFetch,
+    began: Instant,
     memory_wanted: BoxFuture<'_, ()>,
 ) -> WaitResult {
     let mut memory_wanted = memory_wanted.fuse();
@@ -256,7 +275,7 @@ async fn wait(
     let partitions = &mut *begun.partitions;
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
-    let mut wait = FetchWait::with_waiter(&call.service, max_wait, partitions.waiter().clone());
+    let mut wait = FetchWait::with_waiter(&call.service, began, max_wait, partitions.waiter().clone());
     if !request.rack_id.is_empty() {
         partitions.unsettle();
     }
