@@ -99,6 +99,10 @@ impl AsyncWrite for EagerWrites {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [only] = bufs {
+            // `send` costs less than `writev`, which passes through the kernel's layer for files.
+            return self.poll_write(cx, only);
+        }
         let written = Pin::new(&mut self.socket).poll_write_vectored(cx, bufs);
         let first = bufs.iter().find(|buf| !buf.is_empty()).map_or(&[][..], |buf| &buf[..]);
         self.or_retry(cx, written, &|socket| send(socket, first, 0))

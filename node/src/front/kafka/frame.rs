@@ -13,11 +13,15 @@
 use crate::env::DeferReads;
 use crate::front::receiving::{Budget, BudgetPart};
 use bytes::{BufMut, Bytes, BytesMut};
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use strandline_limits::ClientName;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 pub(super) const LENGTH_BYTES: usize = 4;
 /// Size of the first read, enough for most requests.
@@ -156,7 +160,9 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if missing == 0 {
             return Ok(true);
         }
-        let read = if self.held.is_empty() {
+        let read = if self.buffer.is_empty() {
+            poll_fn(|cx| self.poll_first_piece(cx)).await?
+        } else if self.held.is_empty() {
             self.buffer.reserve(next);
             self.io.read_buf(&mut self.buffer).await?
         } else {
@@ -169,6 +175,15 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             return Err(FrameError::Closed);
         }
         Ok(self.declared()?.is_some_and(|len| self.buffer.len() >= LENGTH_BYTES + len))
+    }
+
+    /// Reads through the stack, so that a connection holds no buffer while it waits.
+    fn poll_first_piece(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let mut memory = [MaybeUninit::uninit(); PIECE_MIN];
+        let mut piece = ReadBuf::uninit(&mut memory);
+        ready!(Pin::new(&mut self.io).poll_read(cx, &mut piece))?;
+        self.buffer.extend_from_slice(piece.filled());
+        Poll::Ready(Ok(piece.filled().len()))
     }
 
     /// Waits until the client has closed the connection. That cannot be seen behind a further request. Cancel safe.
@@ -237,6 +252,14 @@ mod tests {
                 assert!(frames.buffer.capacity() <= 2 * PIECE_MIN);
             }
         });
+    }
+
+    #[test]
+    fn a_connection_holds_no_buffer_while_it_waits_for_a_frame() {
+        let (_client, server) = tokio::io::duplex(64);
+        let mut frames = Frames::new(server, 100, Budget::new(4 << 10, Default::default()));
+        assert!(futures::FutureExt::now_or_never(frames.fill()).is_none());
+        assert_eq!(frames.buffer.capacity(), 0);
     }
 
     #[test]

@@ -186,8 +186,13 @@ impl<W: WritePinned> Responses<W> {
             return self.io.poll_write_pinned(cx, head, pinned);
         }
         let pieces = self.ready.iter().flat_map(EncodedResponse::pieces).take(SLICES);
-        let slices: Vec<IoSlice<'_>> = pieces.map_while(Piece::in_memory).map(IoSlice::new).collect();
-        Pin::new(&mut self.io).poll_write_vectored(cx, &slices)
+        let mut slices = [IoSlice::new(&[]); SLICES];
+        let mut count = 0;
+        for bytes in pieces.map_while(Piece::in_memory) {
+            slices[count] = IoSlice::new(bytes);
+            count += 1;
+        }
+        Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..count])
     }
 }
 
