@@ -16,7 +16,7 @@
 //! a rack, because its response depends on the other brokers too.
 //!
 //! Long polls end at shared times (`Clock::shared_deadline`). One wake-up then serves many of them, and their next
-//! requests arrive together.
+//! requests are read together ([`super::quiet`]).
 
 use crate::access::Permissions;
 use crate::partition::FetchWaiter;
