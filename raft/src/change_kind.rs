@@ -40,7 +40,7 @@ impl ChangeKind {
     pub fn of_delta(delta: &Delta) -> Self {
         let ids = delta.transactions.ids.len();
         let closing = delta.transactions.closing.len();
-        let frequent = delta.offsets.len() + delta.offset_keys.len() + delta.progress.len() + ids + closing;
+        let frequent = delta.offsets.key_count() + delta.progress.len() + ids + closing;
         let has_flag = delta.full || delta.quotas || delta.acls || delta.node_configs || delta.tiers;
         if has_flag || delta.key_count() > frequent {
             Self::Cluster

@@ -334,7 +334,8 @@ mod tests {
         let mut plain = feed.subscribe();
         let mut with_markers = feed.subscribe().with_markers();
         assert!(plain.take().is_some() && with_markers.take().is_some());
-        let offsets = Delta { offsets: ["g".into()].into(), ..Delta::default() };
+        let mut offsets = Delta::default();
+        offsets.offsets.add(&"g".into(), [tp(TopicId(uuid::Uuid::nil()), 0)]);
         feed.publish(at(1), &offsets, ChangeKind::Offsets);
         assert_eq!((plain.take(), with_markers.take()), (None, None));
         assert_eq!(plain.image_if_unchanged(), Some(at(1)));

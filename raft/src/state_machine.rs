@@ -499,8 +499,10 @@ mod tests {
         assert!(jobs.add(state(10_001), Delta { quotas: true, ..Delta::default() }));
         assert_eq!(jobs.take_write().unwrap().1, Delta { quotas: true, ..of_id(1) });
 
-        assert!(!jobs.add(state(10_002), Delta { offsets: ["g".into()].into(), ..Delta::default() }));
         let partition = strandline_metadata::command::tp(strandline_record::TopicId(uuid::Uuid::nil()), 0);
+        let mut committed = Delta::default();
+        committed.offsets.add(&"g".into(), [partition]);
+        assert!(!jobs.add(state(10_002), committed));
         let saved = Delta { progress: [("q".into(), partition)].into(), ..Delta::default() };
         assert!(!jobs.add(state(10_003), saved));
     }

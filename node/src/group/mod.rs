@@ -525,9 +525,8 @@ impl Groups {
     pub fn list(&self) -> Vec<(Arc<str>, GroupPhase, Arc<str>)> {
         let image = self.context.image();
         let mut listed: BTreeMap<Arc<str>, (GroupPhase, Arc<str>)> = image
-            .offsets
-            .keys()
-            .map(|(group, _)| (group.clone(), (GroupPhase::Empty, Arc::from(""))))
+            .groups_with_offsets()
+            .map(|group| (group.clone(), (GroupPhase::Empty, Arc::from(""))))
             .collect();
         for (name, group) in image.groups.iter() {
             listed.insert(name.clone(), (agreed_phase(group), group.protocol_type.clone()));

@@ -87,11 +87,11 @@ impl GroupOwners {
         group: &str,
         offsets: &[(TopicPartition, CommittedOffset)],
     ) -> Result<(), ServeError> {
-        let group = Arc::from(group);
         // Searched without the lock, which all commits need.
         let image = self.state.lock().image.clone();
-        let new = offsets.iter().filter(|(tp, _)| image.committed_offset(&group, *tp).is_none());
-        let more: u64 = new.map(|(_, offset)| offset_cost(&group, offset)).sum();
+        let present = image.offsets.of_group(group);
+        let new = offsets.iter().filter(|(tp, _)| present.get(*tp).is_none());
+        let more: u64 = new.map(|(_, offset)| offset_cost(group, offset)).sum();
         if more == 0 {
             return Ok(());
         }
@@ -100,7 +100,7 @@ impl GroupOwners {
         if has_limits(&image) && !has_room {
             return Err(refusal(&format!("{} MiB for committed offsets", MAX_OFFSET_BYTES >> 20)));
         }
-        self.remember(&mut self.state.lock(), group, owner);
+        self.remember(&mut self.state.lock(), group.into(), owner);
         Ok(())
     }
 
@@ -119,29 +119,20 @@ impl GroupOwners {
     /// Follows a change of the metadata, and forgets the groups that are gone.
     pub(super) fn apply(&self, image: &Arc<Image>, delta: &Delta) {
         let mut state = self.state.lock();
-        let before = std::mem::replace(&mut state.image, image.clone());
+        state.image = image.clone();
         if delta.full {
             state.groups.retain(|group, holdings| {
-                holdings.count_group(image, group);
-                holdings.count_offsets(image, group);
+                holdings.count(image, group);
                 !holdings.is_empty()
             });
             return;
         }
-        for group in &delta.groups {
+        let with_offsets = delta.offsets.iter().map(|(group, _)| group);
+        for group in delta.groups.iter().chain(with_offsets) {
             if let Some(holdings) = state.groups.get_mut(group) {
-                holdings.count_group(image, group);
+                holdings.count(image, group);
+                state.forget_if_empty(group);
             }
-        }
-        // A group may have many more offsets than one commit changes.
-        for (group, tp) in &delta.offset_keys {
-            if let Some(holdings) = state.groups.get_mut(group) {
-                let with_new = holdings.offset_bytes.amount() + stored_bytes(image, group, *tp);
-                holdings.offset_bytes.resize(with_new.saturating_sub(stored_bytes(&before, group, *tp)));
-            }
-        }
-        for group in delta.groups.iter().chain(&delta.offsets) {
-            state.forget_if_empty(group);
         }
     }
 
@@ -157,8 +148,7 @@ impl GroupOwners {
             group_bytes: self.group_bytes.hold(&owner, 0),
             offset_bytes: self.offset_bytes.hold(&owner, 0),
         };
-        holdings.count_group(&state.image, &group);
-        holdings.count_offsets(&state.image, &group);
+        holdings.count(&state.image, &group);
         state.groups.insert(group.clone(), holdings);
         state.awaited.push_back(group);
         if state.awaited.len() > MAX_AWAITED_GROUPS
@@ -178,15 +168,11 @@ impl State {
 }
 
 impl GroupHoldings {
-    fn count_group(&mut self, image: &Image, group: &Arc<str>) {
+    fn count(&mut self, image: &Image, group: &Arc<str>) {
         let bytes = image.group_cost(group) as usize;
         self.slot.resize(usize::from(bytes > 0));
         self.group_bytes.resize(bytes);
-    }
-
-    fn count_offsets(&mut self, image: &Image, group: &Arc<str>) {
-        let bytes: u64 = image.group_offsets(group).map(|(_, offset)| offset_cost(group, offset)).sum();
-        self.offset_bytes.resize(bytes as usize);
+        self.offset_bytes.resize(image.offsets.of_group(group).cost(group) as usize);
     }
 
     fn is_empty(&self) -> bool {
@@ -201,11 +187,6 @@ fn has_limits(image: &Image) -> bool {
 
 fn group_count(image: &Image) -> usize {
     image.groups.size() + image.consumer_groups.size() + image.share_groups.size()
-}
-
-/// Returns the memory of a committed offset, or 0 if there is none.
-fn stored_bytes(image: &Image, group: &Arc<str>, tp: TopicPartition) -> usize {
-    image.committed_offset(group, tp).map_or(0, |offset| offset_cost(group, offset) as usize)
 }
 
 /// Returns the error with which the metadata also refuses at the limit.
@@ -259,8 +240,8 @@ mod tests {
 
     /// Applies an image in which the offset of the group `g` in partition 0 has changed.
     fn apply_offset(owners: &GroupOwners, image: &Image) {
-        let offset_keys = [("g".into(), offset(0).0)].into();
-        let delta = Delta { offsets: ["g".into()].into(), offset_keys, ..Delta::default() };
+        let mut delta = Delta::default();
+        delta.offsets.add(&"g".into(), [offset(0).0]);
         owners.apply(&Arc::new(image.clone()), &delta);
     }
 

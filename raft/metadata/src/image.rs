@@ -11,6 +11,7 @@ use crate::consumer_group::ConsumerGroup;
 use crate::links::{Links, LinksDelta};
 use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
+use crate::offsets::{Offsets, OffsetsDelta};
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::registry::{Registry, RegistryDelta};
 use crate::share::{GroupConfigs, ProgressTable, ShareGroup};
@@ -20,7 +21,6 @@ use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 use strandline_record::{
     BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, PartitionEpoch, PartitionId, TopicId,
@@ -44,8 +44,7 @@ pub struct Image {
     pub partitions: Map<TopicPartition, Arc<Partition>>,
     pub next_producer_id: i64,
     pub groups: Map<Arc<str>, Arc<Group>>,
-    /// Ordered by group, then partition, so that a range scan returns the offsets of one group.
-    pub offsets: Map<(Arc<str>, TopicPartition), CommittedOffset>,
+    pub offsets: Offsets,
     /// Contains only entities with at least one quota.
     pub quotas: Map<QuotaEntity, Arc<QuotaValues>>,
     /// Groups of the consumer protocol (KIP-848); `groups` contains the classic ones.
@@ -73,7 +72,7 @@ pub struct Image {
     /// Raft index at which each classic group without members lost its last one.
     #[serde(skip)]
     pub empty_since: Map<Arc<str>, u64>,
-    /// Approximate memory used by all committed offsets ([`offset_cost`]), derived from `offsets`.
+    /// Approximate memory used by all committed offsets ([`offset_cost`](crate::offset_cost)), derived from `offsets`.
     #[serde(skip)]
     pub offset_bytes: u64,
     /// Approximate memory used by all groups (`group_bytes.rs`), derived from them.
@@ -211,11 +210,6 @@ pub struct BrokerProcess {
     pub run: Uuid,
     /// Name of the machine, for messages.
     pub host: Arc<str>,
-}
-
-/// Approximate memory used by a committed offset, in bytes; it takes less in a snapshot.
-pub fn offset_cost(group: &str, offset: &CommittedOffset) -> u64 {
-    256 + group.len() as u64 + offset.metadata.as_ref().map_or(0, |text| text.len() as u64)
 }
 
 /// A registered broker.
@@ -404,10 +398,7 @@ pub struct Delta {
     pub partitions: BTreeSet<TopicPartition>,
     /// Changed groups of all types, and share groups that have gained or lost a partition with progress.
     pub groups: BTreeSet<Arc<str>>,
-    /// Groups whose committed offsets changed.
-    pub offsets: BTreeSet<Arc<str>>,
-    /// Committed offsets that were changed or removed.
-    pub offset_keys: BTreeSet<(Arc<str>, TopicPartition)>,
+    pub offsets: OffsetsDelta,
     /// Groups whose settings changed.
     pub group_configs: BTreeSet<Arc<str>>,
     /// Progress of share groups that was changed or removed.
@@ -438,19 +429,17 @@ impl Delta {
 
     /// The number of keys, as a measure of memory.
     pub fn key_count(&self) -> usize {
-        let Delta { brokers, topics, partitions, groups, offsets, offset_keys, users, .. } = self;
+        let Delta { brokers, topics, partitions, groups, offsets, users, .. } = self;
         let RegistryDelta { schemas, subjects, contexts } = &self.registry;
         let TransactionsDelta { ids, closing } = &self.transactions;
         let access = users.len() + self.roles.len() + self.sessions.len();
         let cluster = brokers.len() + topics.len() + partitions.len() + access + self.links.key_count();
-        let consumers =
-            groups.len() + offsets.len() + offset_keys.len() + self.group_configs.len() + self.progress.len();
+        let consumers = groups.len() + offsets.key_count() + self.group_configs.len() + self.progress.len();
         cluster + consumers + schemas.len() + subjects.len() + contexts.len() + ids.len() + closing.len()
     }
 
     pub(crate) fn offset(&mut self, group: &Arc<str>, tp: TopicPartition) {
-        self.offsets.insert(group.clone());
-        self.offset_keys.insert((group.clone(), tp));
+        self.offsets.add(group, [tp]);
     }
 
     /// Adds the changes of a later delta.
@@ -460,8 +449,7 @@ impl Delta {
         self.topics.extend(other.topics);
         self.partitions.extend(other.partitions);
         self.groups.extend(other.groups);
-        self.offsets.extend(other.offsets);
-        self.offset_keys.extend(other.offset_keys);
+        self.offsets.merge(other.offsets);
         self.group_configs.extend(other.group_configs);
         self.progress.extend(other.progress);
         self.quotas |= other.quotas;
@@ -565,10 +553,6 @@ impl Image {
     pub fn quota(&self, entity: &QuotaEntity, key: &str) -> Option<u64> {
         self.quotas.get(entity)?.get(key).copied()
     }
-
-    pub fn committed_offset(&self, group: &Arc<str>, tp: TopicPartition) -> Option<&CommittedOffset> {
-        self.offsets.get(&(group.clone(), tp))
-    }
 }
 
 impl Partition {
@@ -582,48 +566,6 @@ impl Partition {
 }
 
 impl Image {
-    /// Adds or replaces a committed offset. All changes must use this function, which updates `offset_bytes`.
-    pub fn put_offset(&mut self, group: Arc<str>, tp: TopicPartition, offset: CommittedOffset) {
-        // Replaced in place: a removal would rebalance the tree, and copy more of its nodes.
-        self.offset_bytes -= self.committed_offset(&group, tp).map_or(0, |old| offset_cost(&group, old));
-        self.offset_bytes += offset_cost(&group, &offset);
-        self.offsets.insert_mut((group, tp), offset);
-    }
-
-    /// Removes a committed offset and updates `offset_bytes`. Returns whether there was one.
-    pub(crate) fn remove_offset(&mut self, group: &Arc<str>, tp: TopicPartition) -> bool {
-        let Some(offset) = self.committed_offset(group, tp) else { return false };
-        self.offset_bytes -= offset_cost(group, offset);
-        self.offsets.remove_mut(&(group.clone(), tp))
-    }
-
-    /// Computes `offset_bytes` after `offsets` was read as a whole.
-    pub(crate) fn count_offset_bytes(&mut self) {
-        self.offset_bytes = self.offsets.iter().map(|((group, _), offset)| offset_cost(group, offset)).sum();
-    }
-
-    /// Committed offsets of one group, by partition.
-    pub fn group_offsets<'a>(
-        &'a self,
-        group: &Arc<str>,
-    ) -> impl Iterator<Item = (TopicPartition, &'a CommittedOffset)> + use<'a> {
-        let group = group.clone();
-        let first = TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionId(i32::MIN) };
-        self.offsets
-            .range((group.clone(), first)..)
-            .take_while(move |((g, _), _)| *g == group)
-            .map(|((_, tp), offset)| (*tp, offset))
-    }
-
-    /// The groups that have committed offsets, in the order of their ids, without a visit to each offset.
-    pub fn groups_with_offsets(&self) -> impl Iterator<Item = &Arc<str>> {
-        let last = TopicPartition { topic: TopicId(Uuid::max()), partition: PartitionId(i32::MAX) };
-        std::iter::successors(self.offsets.first().map(|((group, _), _)| group), move |group| {
-            let after = (Bound::Excluded((Arc::clone(group), last)), Bound::Unbounded);
-            self.offsets.range(after).next().map(|((next, _), _)| next)
-        })
-    }
-
     /// Returns the `Arc` that the image already uses for a group id, or a new one, so that equal ids share
     /// their memory.
     pub fn intern_group_id(&self, group: &str) -> Arc<str> {
@@ -633,11 +575,6 @@ impl Image {
         if let Some((key, _)) = self.consumer_groups.get_key_value(group) {
             return key.clone();
         }
-        let group: Arc<str> = group.into();
-        let first = TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionId(i32::MIN) };
-        match self.offsets.range((group.clone(), first)..).next() {
-            Some(((key, _), _)) if *key == group => key.clone(),
-            _ => group,
-        }
+        self.offsets.group_id(group).cloned().unwrap_or_else(|| group.into())
     }
 }

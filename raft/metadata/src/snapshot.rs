@@ -19,7 +19,7 @@
 //! snapshot; after that they refuse it. The state store stores the parts too.
 
 use crate::consumer_group::AssignmentEpochs;
-use crate::image::{CommitOrigin, CommittedOffset, Image};
+use crate::image::{CommitOrigin, Image};
 use crate::transactions::{ProducerExtras, TransactionalProducer};
 use crate::version::MetadataVersion;
 use serde::{Serialize, de::DeserializeOwned};
@@ -144,7 +144,7 @@ part_table! {
 const ORIGINS: u32 = 100;
 
 fn origins(image: &Image) -> Option<Vec<u8>> {
-    let origins: Vec<CommitOrigin> = image.offsets.values().map(|offset| offset.origin).collect();
+    let origins: Vec<CommitOrigin> = image.offsets.iter().map(|(_, offset)| offset.origin).collect();
     part(&origins.iter().any(|origin| *origin != CommitOrigin::default()).then_some(origins))
 }
 
@@ -153,10 +153,8 @@ fn set_origins(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError> {
     if origins.len() != image.offsets.size() {
         return Err(SnapshotError::Length);
     }
-    let marked = image.offsets.iter().zip(origins);
-    let marked =
-        marked.map(|((key, offset), origin)| (key.clone(), CommittedOffset { origin, ..offset.clone() }));
-    image.offsets = marked.collect();
+    let mut origins = origins.into_iter();
+    image.offsets.for_each_mut(|offset| offset.origin = origins.next().expect("counted above"));
     Ok(())
 }
 

@@ -360,9 +360,9 @@ fn check_delta(before: &Image, after: &Image, delta: &Delta) {
         let same = before.consumer_groups.get(group) == after.consumer_groups.get(group);
         assert!(delta.groups.contains(group) || same);
     }
-    for key in before.offsets.keys().chain(after.offsets.keys()) {
-        let named = delta.offset_keys.contains(key) && delta.offsets.contains(&key.0);
-        assert!(named || before.offsets.get(key) == after.offsets.get(key));
+    for (group, tp) in before.offsets.keys().chain(after.offsets.keys()) {
+        let named = delta.offsets.iter().any(|(named, partitions)| named == group && partitions.contains(tp));
+        assert!(named || before.committed_offset(group, *tp) == after.committed_offset(group, *tp));
     }
 }
 

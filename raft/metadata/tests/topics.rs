@@ -110,7 +110,7 @@ fn deleting_a_topic_removes_its_partitions_and_committed_offsets_and_frees_its_n
     assert_eq!(world.image.offsets.size(), 0);
     assert_eq!(world.image.topic_by_name("events"), None);
     assert!(world.delta.offsets.contains("readers"));
-    assert!(world.delta.offset_keys.contains(&(Arc::from("readers"), tp(TOPIC, 0))));
+    assert!(world.delta.offsets.iter().any(|(_, partitions)| partitions.contains(&tp(TOPIC, 0))));
     assert_eq!(world.rejected(Command::DeleteTopic { id: TOPIC }), Rejection::UnknownTopic);
     let mut successor = create_topic("events", &[&[1]], &[]);
     let Command::CreateTopic { id, .. } = &mut successor else { panic!() };

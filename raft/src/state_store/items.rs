@@ -145,8 +145,11 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
     for tp in &delta.transactions.closing {
         put(batch, closing_key(*tp), encode_closing(image, *tp));
     }
-    for (group, tp) in &delta.offset_keys {
-        put(batch, offset_key(group, *tp), image.committed_offset(group, *tp).map(encode_offset));
+    for (group, partitions) in delta.offsets.iter() {
+        let table = image.offsets.of_group(group);
+        for tp in partitions {
+            put(batch, offset_key(group, *tp), table.get(*tp).map(encode_offset));
+        }
     }
     if !delta.links.is_empty() {
         write_links(batch, &image.links, &delta.links);
@@ -321,7 +324,7 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
             let (group, tp) = rest.split_at_checked(length).ok_or_else(|| invalid("an offset key"))?;
             let (offset, origin) = decode_with(value)?;
             let offset = CommittedOffset { origin, ..offset };
-            // The offsets of a group share one `Arc` for its id.
+            // A group and its offsets share one `Arc` for the id.
             let group = image.intern_group_id(text(group)?);
             image.put_offset(group, decode_tp(tp)?, offset);
         }

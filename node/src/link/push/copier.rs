@@ -396,7 +396,7 @@ impl Copier {
 /// Whether the partition has groups, and all have passed `offset`. Kafka Streams deletes such records from its
 /// repartition topics at once, and will not miss them there.
 fn is_consumed(image: &Image, tp: TopicPartition, offset: Offset) -> bool {
-    let committed = image.groups_with_offsets().filter_map(|group| image.offsets.get(&(group.clone(), tp)));
+    let committed = image.groups_with_offsets().filter_map(|group| image.committed_offset(group, tp));
     committed.map(|committed| committed.offset).min().is_some_and(|lowest| lowest >= offset)
 }
 

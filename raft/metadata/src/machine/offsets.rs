@@ -6,7 +6,8 @@ use super::store::CommandResult;
 use super::{groups, transactions};
 use crate::command::{CommitMember, ProposalOrder, Rejection, Response};
 use crate::consumer_group::ConsumerGroup;
-use crate::image::{CommitOrigin, CommittedOffset, Delta, Group, Image, offset_cost};
+use crate::image::{CommitOrigin, CommittedOffset, Delta, Group, Image};
+use crate::offsets::offset_cost;
 use crate::subscription::{Subscription, subscription};
 use crate::version::{
     ASSIGNMENT_EPOCHS_SINCE, MetadataVersion, NEGATIVE_COMMITS_SINCE, OFFSET_BYTES_LIMIT_SINCE,
@@ -51,18 +52,26 @@ pub(super) fn commit(
         check_classic(image.groups.get(id), member)?;
     }
     check_offsets(image.metadata_version, offsets)?;
-    // All keys of a group share one `Arc` for its id.
-    let key = image.intern_group_id(id);
-    let replaced = replaced_by_newer(offsets, order, |tp| Some(image.committed_offset(&key, tp)?.origin))?;
-    check_capacity(image, &key, offsets)?;
+    let present = image.offsets.of_group(id);
+    let replaced = replaced_by_newer(offsets, order, |tp| Some(present.get(tp)?.origin))?;
+    check_capacity(image, id, offsets)?;
     let origin = origin(image, order);
+    let mut accepted = Vec::with_capacity(offsets.len());
     for (tp, offset) in offsets {
-        if image.partitions.get(tp).is_none() || replaced.contains(tp) {
-            continue;
+        // A partition with an offset exists, and the group's table is the smaller one to search.
+        let exists = present.get(*tp).is_some() || image.partitions.contains_key(tp);
+        if exists && !replaced.contains(tp) {
+            accepted.push((*tp, CommittedOffset { origin, ..offset.clone() }));
         }
-        store(image, &key, *tp, CommittedOffset { origin, ..offset.clone() }, delta);
-        transactions::supersede_pending(image, &key, *tp, order, delta);
     }
+    // The id of a new table shares its memory with that of the group.
+    let id = if present.is_empty() { &image.intern_group_id(id) } else { id };
+    if image.transactions.pending_offsets(id).next().is_some() {
+        for (tp, _) in &accepted {
+            transactions::supersede_pending(image, id, *tp, order, delta);
+        }
+    }
+    store_all(image, id, accepted, delta);
     Ok(Response::Done)
 }
 
@@ -90,10 +99,9 @@ pub(super) fn replaced_by_newer(
 }
 
 /// Whether a commit of this offset is stored, or removes the committed one.
-fn is_stored(image: &Image, offset: &CommittedOffset) -> bool {
+fn is_stored(version: MetadataVersion, offset: &CommittedOffset) -> bool {
     // A link copies the absence of an offset as a negative one.
-    offset.offset >= Offset::ZERO
-        || image.metadata_version >= STORED_NEGATIVE_OFFSETS_SINCE && !offset.origin.is_copied()
+    offset.offset >= Offset::ZERO || version >= STORED_NEGATIVE_OFFSETS_SINCE && !offset.origin.is_copied()
 }
 
 /// Sets or removes a committed offset.
@@ -104,12 +112,29 @@ pub(super) fn store(
     offset: CommittedOffset,
     delta: &mut Delta,
 ) {
-    if is_stored(image, &offset) {
-        image.put_offset(group.clone(), tp, offset);
-    } else if !image.remove_offset(group, tp) {
-        return;
-    }
-    delta.offset(group, tp);
+    store_all(image, group, vec![(tp, offset)], delta);
+}
+
+/// Sets or removes committed offsets of one group.
+fn store_all(
+    image: &mut Image,
+    group: &Arc<str>,
+    offsets: Vec<(TopicPartition, CommittedOffset)>,
+    delta: &mut Delta,
+) {
+    let version = image.metadata_version;
+    let mut changed = Vec::with_capacity(offsets.len());
+    image.change_offsets(group, |table| {
+        for (tp, offset) in offsets {
+            if is_stored(version, &offset) {
+                table.put(tp, offset);
+                changed.push(tp);
+            } else if table.remove(tp) {
+                changed.push(tp);
+            }
+        }
+    });
+    delta.offsets.add(group, changed);
 }
 
 /// Checks the member for which a transaction commits. Unlike a plain commit it need not have its assignment yet:
@@ -152,9 +177,10 @@ pub(super) fn check_capacity(
     group: &Arc<str>,
     offsets: &[(TopicPartition, CommittedOffset)],
 ) -> Result<(), Rejection> {
+    let present = image.offsets.of_group(group);
     let new = offsets
         .iter()
-        .filter(|(tp, new)| is_stored(image, new) && image.committed_offset(group, *tp).is_none());
+        .filter(|(tp, new)| is_stored(image.metadata_version, new) && present.get(*tp).is_none());
     let more: u64 = new.map(|(_, offset)| offset_cost(group, offset)).sum();
     let is_full = more > 0 && image.offset_bytes + more > MAX_OFFSET_BYTES;
     if !is_full || image.metadata_version < OFFSET_BYTES_LIMIT_SINCE {

@@ -81,10 +81,11 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Comma
         share::remove_partition(image, tp, delta);
         delta.partitions.insert(tp);
     }
-    let offsets: Vec<_> = image.offsets.keys().filter(|(_, tp)| tp.topic == id).cloned().collect();
-    for key in offsets {
-        image.remove_offset(&key.0, key.1);
-        delta.offset(&key.0, key.1);
+    let offsets = image.offsets.keys().filter(|(_, tp)| tp.topic == id);
+    let offsets: Vec<_> = offsets.map(|(group, tp)| (group.clone(), *tp)).collect();
+    for (group, tp) in offsets {
+        image.remove_offset(&group, tp);
+        delta.offset(&group, tp);
     }
     transactions::remove_topic(image, id, delta);
     links::remove_topic(image, &topic, delta);

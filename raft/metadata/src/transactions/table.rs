@@ -4,7 +4,8 @@ use super::{
     ClosingTransaction, OpenTransaction, PendingOffset, ProducerIdentity, TransactionRejection,
     TransactionalProducer,
 };
-use crate::image::{CommittedOffset, offset_cost};
+use crate::image::CommittedOffset;
+use crate::offsets::offset_cost;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;

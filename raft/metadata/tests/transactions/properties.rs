@@ -157,7 +157,7 @@ fn check_delta(before: &Image, after: &Image, delta: &Delta) {
     for tp in (0..3).map(|number| tp(TOPIC, number)) {
         assert_eq!(!old.closing(tp).eq(new.closing(tp)), delta.transactions.closing.contains(&tp), "{tp}");
     }
-    assert!(before.offsets == after.offsets || !delta.offset_keys.is_empty());
+    assert!(before.offsets == after.offsets || !delta.offsets.is_empty());
 }
 
 proptest! {
