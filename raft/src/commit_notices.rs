@@ -9,7 +9,7 @@
 //! To Raft both look like lost messages. openraft matches responses to requests by their log ids, not by counting.
 
 use crate::change_kind::ChangeKind;
-use crate::types::{Entry, TypeConfig};
+use crate::types::{Entry, LogId, TypeConfig};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
@@ -19,6 +19,8 @@ use strandline_metadata::Command;
 
 /// Largest entry that is decoded to find out whether its notice may be left out.
 const DECODED_BYTES_MAX: usize = 64 << 10;
+/// Number of recent entries whose kind is remembered.
+const KNOWN_KINDS: usize = 16;
 
 /// How a request travels to the follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +44,20 @@ pub struct CommitNotices {
 
 impl CommitNotices {
     /// Decides about the stream's next request. `is_proposing`: the follower waits for a forwarded proposal.
-    pub fn next(&mut self, request: &AppendEntriesRequest<TypeConfig>, is_proposing: bool) -> Delivery {
+    pub fn next(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        is_proposing: bool,
+        kinds: &EntryKinds,
+    ) -> Delivery {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         if is_first {
             // The earlier entries are not known here.
             self.awaited = request.prev_log_id.map(|id| id.index);
         }
-        if let Some(entry) = request.entries.iter().rfind(|entry| is_proposing || !has_only_offsets(entry)) {
+        if let Some(entry) =
+            request.entries.iter().rfind(|entry| is_proposing || !kinds.has_only_offsets(entry))
+        {
             self.awaited = Some(entry.log_id.index);
         }
         let delivery = if is_first || !request.entries.is_empty() {
@@ -60,6 +69,20 @@ impl CommitNotices {
         };
         self.sent = request.leader_commit.map(|id| id.index);
         delivery
+    }
+}
+
+/// Tells the streams to all members which entries have only offsets, so that an entry is decoded once.
+#[derive(Debug, Default)]
+pub struct EntryKinds(Mutex<[Option<(LogId, bool)>; KNOWN_KINDS]>);
+
+impl EntryKinds {
+    /// Whether the entry is of the kind [`ChangeKind::Offsets`]. False for a large one.
+    pub fn has_only_offsets(&self, entry: &Entry) -> bool {
+        let mut known = self.0.lock();
+        let slot = &mut known[entry.log_id.index as usize % KNOWN_KINDS];
+        slot.take_if(|(id, _)| *id != entry.log_id);
+        slot.get_or_insert_with(|| (entry.log_id, has_only_offsets(entry))).1
     }
 }
 
@@ -86,13 +109,13 @@ impl Proposers {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::Delivery::{Notice, Request, Skipped};
     use super::*;
-    use crate::types::{LogId, Proposal, Vote};
+    use crate::types::{Proposal, Vote};
 
     /// A request with the commands after entry `previous`.
-    fn request(previous: u64, commands: &[&Command], committed: u64) -> AppendEntriesRequest<TypeConfig> {
+    pub fn request(previous: u64, commands: &[&Command], committed: u64) -> AppendEntriesRequest<TypeConfig> {
         let id = |index: u64| LogId::new(1_u64.into(), index);
         let entries = commands.iter().zip(previous + 1..).map(|(command, index)| Entry {
             log_id: id(index),
@@ -111,6 +134,7 @@ mod tests {
         let commit = Command::CommitOffsets { group: "g".into(), member: None, offsets: Vec::new() };
         let mixed = Command::Batch(vec![commit.clone(), Command::AllocateProducerIds { count: 1 }]);
         let mut notices = CommitNotices::default();
+        let kinds = EntryKinds::default();
         for (request, is_proposing, expected) in [
             (request(5, &[], 4), false, Request),
             (request(5, &[], 5), false, Notice),
@@ -123,7 +147,7 @@ mod tests {
             (request(10, &[], 9), false, Notice),
             (request(10, &[], 10), false, Skipped),
         ] {
-            assert_eq!(notices.next(&request, is_proposing), expected, "{request:?}");
+            assert_eq!(notices.next(&request, is_proposing, &kinds), expected, "{request:?}");
         }
     }
 }

@@ -167,6 +167,7 @@ pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadersh
         *inner.peers.own_address.lock() = inner.address(inner.id).unwrap_or_default();
         let members = metrics.borrow_watched().membership_config.clone();
         inner.peers.retain_members(|id| members.get_node(&id).is_some());
+        inner.peers.set_learners(members.membership().non_write_voter_ids().collect());
         let now = leadership_of(&inner.raft, *delayed_vote.borrow_and_update());
         publish.send_if_modified(|known| {
             let changed = *known != now;

@@ -14,6 +14,7 @@
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
 //! * `network`, `heartbeats`, `forwarding`, `service`: the two ends of a call between nodes;
 //! * `commit_notices`: saves messages that only carry the commit index;
+//! * `held_entries`: sends entries of offsets to learners in fewer requests;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
 //! * `restore`, `scrub`: replace damaged files, at the start and while the node runs;
@@ -53,6 +54,7 @@ mod feed;
 mod forwarding;
 mod handle;
 mod heartbeats;
+mod held_entries;
 pub mod io;
 mod join_barrier;
 mod leadership;

@@ -5,9 +5,10 @@
 //! Entries travel on a bidirectional stream with many requests in flight; a stream with an overdue response is
 //! abandoned.
 
-use crate::commit_notices::{CommitNotices, Delivery, Proposers};
+use crate::commit_notices::{CommitNotices, Delivery, EntryKinds, Proposers};
 use crate::elections::Elections;
 use crate::heartbeats::Heartbeats;
+use crate::held_entries;
 use crate::io::{BoxedIo, Connect, ConnectAttempts, first_connected};
 use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
@@ -29,14 +30,14 @@ use openraft::raft::{
 use openraft::{BasicNode, OptionalSend, RPCTypes};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -71,6 +72,10 @@ pub enum TrafficClass {
 pub struct Peers {
     pub id: u64,
     pub proposers: Proposers,
+    pub entry_kinds: EntryKinds,
+    /// The highest index that this node has confirmed for another node's read.
+    pub read_index: watch::Sender<u64>,
+    learners: Mutex<BTreeSet<u64>>,
     pub elections: Elections,
     pub round_trips: RoundTrips,
     /// This node's address in the membership.
@@ -88,6 +93,9 @@ impl Peers {
         Peers {
             id,
             proposers: Proposers::default(),
+            entry_kinds: EntryKinds::default(),
+            read_index: watch::Sender::default(),
+            learners: Mutex::default(),
             elections: Elections::new(),
             round_trips: RoundTrips::default(),
             own_address: Mutex::default(),
@@ -131,6 +139,21 @@ impl Peers {
     /// Drops the channels to nodes that have left, each of which has a task. Calls under way keep theirs.
     pub fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
         self.channels.lock().retain(|(id, _), _| is_member(*id));
+    }
+
+    /// Sets the members that have no vote.
+    pub fn set_learners(&self, learners: BTreeSet<u64>) {
+        *self.learners.lock() = learners;
+    }
+
+    /// Whether a member has no vote.
+    pub fn is_learner(&self, id: u64) -> bool {
+        self.learners.lock().contains(&id)
+    }
+
+    /// Notes that another node's read waits for the entries up to `index`.
+    pub fn note_read(&self, index: u64) {
+        self.read_index.send_modify(|highest| *highest = index.max(*highest));
     }
 
     /// Opens a separate connection, to find out whether a process listens.
@@ -324,13 +347,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
             let input = futures::stream::once(std::future::ready(first)).chain(input);
+            let input = held_entries::merged(input, self.peers.clone(), self.target);
             let sent_requests = Arc::new(SentRequests::default());
             let peers = self.peers.clone();
             let to = self.target;
             let sent = sent_requests.clone();
             let mut notices = CommitNotices::default();
             let requests = input.filter_map(move |request| {
-                let delivery = notices.next(&request, peers.proposers.contains(to));
+                let delivery = notices.next(&request, peers.proposers.contains(to), &peers.entry_kinds);
                 if delivery == Delivery::Skipped {
                     return std::future::ready(None);
                 }

@@ -375,6 +375,9 @@ impl Raft for Service {
     ) -> Result<Response<ReadIndexReply>, Status> {
         self.check(request.into_inner().to)?;
         let index = self.inner.read_index_as_leader().await;
+        if let Some(index) = index {
+            self.inner.peers.note_read(index);
+        }
         Ok(Response::new(ReadIndexReply { leader: index.is_some(), index: index.unwrap_or_default() }))
     }
 

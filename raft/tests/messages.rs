@@ -50,6 +50,39 @@ fn a_commit_of_offsets_reaches_its_proposer_at_once_and_other_followers_with_a_h
 }
 
 #[test]
+fn a_learner_gets_the_offsets_of_others_later_unless_it_reads_or_something_else_changes() {
+    /// Less than the time for which entries are held.
+    const INSTANT: Duration = Duration::from_millis(20);
+    let mut cluster = Cluster::simulated(3, rare_heartbeats);
+    let leader = cluster.leader();
+    let address = cluster.add_node(4, rare_heartbeats);
+    block_on(cluster.handle(leader).add_learner(4, address)).unwrap();
+    run_for(HEARTBEAT);
+    let commit_without_learner = || {
+        assert_eq!(cluster.propose(leader, commit()), Response::Done);
+        assert!(cluster.handle(4).last_log_index() < cluster.handle(leader).last_log_index());
+    };
+
+    commit_without_learner();
+    run_for(MOMENT * 2);
+    assert!(current(&cluster).contains(&4), "without a heartbeat");
+
+    commit_without_learner();
+    block_on(cluster.handle(4).ensure_linearizable(INSTANT)).unwrap();
+    assert!(current(&cluster).contains(&4), "after a read");
+
+    commit_without_learner();
+    assert_eq!(cluster.propose(4, commit()), Response::Done);
+    run_for(INSTANT);
+    assert!(current(&cluster).contains(&4), "after its own commit");
+
+    commit_without_learner();
+    assert!(cluster.register(leader, 1));
+    run_for(INSTANT);
+    assert!(current(&cluster).contains(&4), "after another change");
+}
+
+#[test]
 fn a_commit_of_offsets_is_a_change_only_for_those_who_wait_for_its_index() {
     let cluster = Cluster::simulated(1, |_| {});
     let mut images = cluster.handle(1).images();
