@@ -10,7 +10,7 @@ pub enum ChangeKind {
     Offsets,
     /// The state of transactional ids.
     Transactions,
-    /// The markers that partitions must write.
+    /// The markers that partitions must write, and additional offsets, which count for the share of their owner.
     Markers,
     /// Anything else.
     Cluster,
@@ -44,7 +44,7 @@ impl ChangeKind {
         let has_flag = delta.full || delta.quotas || delta.acls || delta.node_configs || delta.tiers;
         if has_flag || delta.key_count() > frequent {
             Self::Cluster
-        } else if closing > 0 {
+        } else if closing > 0 || delta.offsets.has_additions {
             Self::Markers
         } else if ids > 0 {
             Self::Transactions

@@ -7,7 +7,7 @@
 //! everything may have changed. A delta is dropped as soon as no receiver needs it, so the history is usually empty.
 //!
 //! Changes of offsets and transactions wake only the tasks that wait for an index. Their deltas are not kept, except
-//! those with markers for the receivers that ask for them.
+//! those with markers or additional offsets for the receivers that ask for them.
 
 use crate::change_kind::ChangeKind;
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ impl History {
 struct Feed {
     image: Arc<Image>,
     cluster: History,
-    /// The changes in `cluster`, and those of markers.
+    /// The changes in `cluster`, and those of [`ChangeKind::Markers`].
     with_markers: History,
 }
 
@@ -205,7 +205,7 @@ pub struct ImageReceiver {
 }
 
 impl ImageReceiver {
-    /// Returns a receiver that has seen nothing, and for which changes of closing transactions count too.
+    /// Returns a receiver that has seen nothing, and for which closing transactions and additional offsets count too.
     pub fn with_markers(self) -> Self {
         let changed = self.feed.lock().with_markers.changed.subscribe();
         ImageReceiver { with_markers: true, changed, seen: None, position: None, ..self }
@@ -345,6 +345,11 @@ mod tests {
         feed.publish(at(2), &closing, ChangeKind::Transactions);
         assert_eq!(with_markers.image_if_unchanged(), None);
         assert_eq!((plain.take(), with_markers.take()), (None, Some((at(2), closing))));
+
+        let mut added = offsets.clone();
+        added.offsets.has_additions = true;
+        feed.publish(at(2), &added, ChangeKind::Offsets);
+        assert_eq!((plain.take(), with_markers.take()), (None, Some((at(2), added))));
 
         // Either the commands or the delta may show that more has changed.
         for (delta, kind) in [(offsets, ChangeKind::Cluster), (brokers(1..2), ChangeKind::Offsets)] {

@@ -3,7 +3,8 @@
 //! The metadata enforces the limits, but does not know users. So each node remembers the owner of the groups that it
 //! has admitted, and refuses an owner that has its share before anything is proposed. A restart forgets the owners.
 //!
-//! Invariant: the holdings of a group are its use in the image that was last applied here.
+//! Invariant: the holdings of a group are its use in an image that was applied here. A commit that only replaces offsets
+//! brings no new image, so a change of their metadata counts from the group's next other change.
 
 use crate::access::owner_of;
 use crate::error::ServeError;

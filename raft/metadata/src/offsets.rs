@@ -247,6 +247,8 @@ pub struct OffsetsDelta {
     /// No set is empty.
     by_group: BTreeMap<Arc<str>, BTreeSet<TopicPartition>>,
     key_count: usize,
+    /// Whether a group has got an offset for a further partition.
+    pub has_additions: bool,
 }
 
 impl OffsetsDelta {
@@ -283,6 +285,7 @@ impl OffsetsDelta {
     }
 
     pub(crate) fn merge(&mut self, other: OffsetsDelta) {
+        self.has_additions |= other.has_additions;
         for (group, partitions) in other.by_group {
             self.add(&group, partitions);
         }

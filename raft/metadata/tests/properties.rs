@@ -360,6 +360,7 @@ fn check_delta(before: &Image, after: &Image, delta: &Delta) {
         let same = before.consumer_groups.get(group) == after.consumer_groups.get(group);
         assert!(delta.groups.contains(group) || same);
     }
+    assert!(after.offsets.size() <= before.offsets.size() || delta.offsets.has_additions);
     for (group, tp) in before.offsets.keys().chain(after.offsets.keys()) {
         let named = delta.offsets.iter().any(|(named, partitions)| named == group && partitions.contains(tp));
         assert!(named || before.committed_offset(group, *tp) == after.committed_offset(group, *tp));

@@ -123,6 +123,7 @@ fn store_all(
     delta: &mut Delta,
 ) {
     let version = image.metadata_version;
+    let size_before = image.offsets.size();
     let mut changed = Vec::with_capacity(offsets.len());
     image.change_offsets(group, |table| {
         for (tp, offset) in offsets {
@@ -135,6 +136,7 @@ fn store_all(
         }
     });
     delta.offsets.add(group, changed);
+    delta.offsets.has_additions |= image.offsets.size() > size_before;
 }
 
 /// Checks the member for which a transaction commits. Unlike a plain commit it need not have its assignment yet:
