@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn the_acls_tell_which_lists_an_older_node_may_shorten() {
-        let user = Requester { principal: "User:job".to_owned(), host: "192.0.2.1".to_owned(), roles: Vec::new() };
+        let user =
+            Requester { principal: "User:job".to_owned(), host: "192.0.2.1".to_owned(), roles: Vec::new() };
         let all = "{user: job, topic: '*', group: '*', subject: '*', allow: [read, alter-configs]}";
         for (acls, expected) in [
             (all.to_owned(), [false; 4]),
