@@ -9,7 +9,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Admin, BottleneckOwner, BottleneckReport, Finding, Quota, QuotaName, Urgency};
-use strandline_kafka::requests::{fetch, produce};
+use strandline_kafka::requests::{fetch, metadata_of, produce};
 use strandline_node::config::NodeConfig;
 use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
@@ -213,6 +213,37 @@ fn a_large_long_poll_ends_when_another_request_needs_its_memory() {
             assert_eq!(response.responses[0].partitions[0].error_code, 0);
         },
     );
+}
+
+#[test]
+fn a_repeated_large_poll_ends_when_another_request_needs_its_memory() {
+    on_a_node(
+        |config| config.queued_max_request_bytes = MIB as u64,
+        async |node, _| {
+            let mut writer = Wire::named(node, "writer").await;
+            write_first(&mut writer, "t", 1).await;
+            write_first(&mut writer, "other", 1).await;
+            let mut poller = Wire::named(node, "poller").await;
+            let session = poller.ask(15, &full_fetch(&mut writer).await).await.session_id;
+            let poll = fetch("t", 0, 1).with_topics(vec![]).with_session_id(session);
+            let mut poll = poll.with_max_wait_ms(6_000);
+            poll.replica_state.unknown_tagged_fields.insert(99, vec![0; 400 << 10].into());
+            assert!(poller.ask(15, &poll.clone().with_session_epoch(1)).await.responses.is_empty());
+            poller.send(15, &poll.with_session_epoch(2)).await;
+            sleep(SECOND).await;
+
+            timeout(3 * SECOND, write(&mut writer, "other", MIB)).await.expect("the write is not held back");
+            assert_eq!(poller.receive::<FetchRequest>(15).await.1.error_code, 0);
+        },
+    );
+}
+
+/// Returns a request that begins a fetch session at the end of `t`, and names the topic by its id.
+async fn full_fetch(wire: &mut Wire) -> FetchRequest {
+    let mut request = fetch("t", 0, 1).with_session_epoch(0);
+    request.topics[0].topic = Default::default();
+    request.topics[0].topic_id = wire.ask(12, &metadata_of("t")).await.topics[0].topic_id;
+    request
 }
 
 #[test]

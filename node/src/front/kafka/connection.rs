@@ -28,7 +28,7 @@ use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
 use crate::env::{DeferReads, WritePinned};
-use crate::front::receiving::{self, BudgetPart};
+use crate::front::receiving::{self, BudgetPart, SMALL_REQUEST_BYTES};
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
 use crate::service::Overdraft;
@@ -217,7 +217,9 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
         }
         // The frame's part of the budget is returned once the request has been started or has its response.
         let Some((frame, held)) = frames.take() else { continue };
-        let last_poll = quiet_poll.take();
+        // A quiet poll keeps its request outside the budget, and does not end when others wait for memory.
+        let is_small = frame.len() <= SMALL_REQUEST_BYTES;
+        let last_poll = quiet_poll.take().filter(|_| is_small);
         if login.is_raw() {
             let response = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
             responses.push(PendingResponse::Ready(response));
@@ -289,6 +291,7 @@ async fn converse<R: AsyncRead + DeferReads + Unpin, W: WritePinned>(
         match pause {
             Pause::None => {}
             Pause::Throttled(throttled) => responses.during(pin!(tokio::time::sleep(throttled))).await?,
+            Pause::Quiet(_) if !is_small => {}
             Pause::Quiet(poll) => {
                 let until = front.context().clock.next_shared_time();
                 responses.during(pin!(poll.pause(&mut frames, frame_bytes, until))).await??;

@@ -12,7 +12,6 @@ use super::encoded_response::EncodedResponse;
 use super::frame::{FrameError, Frames, LENGTH_BYTES};
 use super::repeated_fetch::RepeatedFetch;
 use crate::env::DeferReads;
-use crate::front::receiving::SMALL_REQUEST_BYTES;
 use crate::partition::FetchWaiter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +56,7 @@ impl QuietPoll {
         frame_bytes: usize,
         until: Instant,
     ) -> impl Future<Output = Result<(), FrameError>> {
-        let pauses = frames.is_empty() && frame_bytes <= SMALL_REQUEST_BYTES;
+        let pauses = frames.is_empty();
         if pauses {
             frames.set_low_water_mark(LENGTH_BYTES + frame_bytes + 1);
         }
@@ -120,10 +119,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_small_long_poll_is_followed_by_a_pause() {
+    async fn only_a_long_poll_is_followed_by_a_pause() {
         let waiter = FetchWaiter::new();
         assert_eq!(pause(&waiter, 60).await, (PAUSE, vec![65, 1]));
-        assert_eq!(pause(&waiter, SMALL_REQUEST_BYTES + 1).await, (Duration::ZERO, vec![]));
         assert!(QuietPoll::new(POLL_MIN / 2, &waiter).is_none());
     }
 
