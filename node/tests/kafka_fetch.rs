@@ -344,8 +344,12 @@ fn a_repeated_poll_is_refused_if_another_connection_has_used_or_ended_its_sessio
             let epoch = if ends { -1 } else { consumer.epoch + 1 };
             let request = fetch("t", 0, 1).with_session_id(consumer.session).with_session_epoch(epoch);
             assert_eq!(wire.ask(12, &request.with_max_wait_ms(10)).await.error_code, 0);
+            let began = Instant::now();
             consumer.send(vec![], QUIET_POLL_MS).await;
             assert_eq!(consumer.wire.receive::<FetchRequest>(12).await.1.error_code, error.code());
+            if ends {
+                assert!(began.elapsed() < QUIET_POLL);
+            }
         }
     });
 }

@@ -78,6 +78,15 @@ impl Session {
     }
 }
 
+impl Drop for Session {
+    /// No partition wakes the waiter any more, so a repeated fetch would wait for its whole time.
+    fn drop(&mut self) {
+        if let Some(partitions) = &self.partitions {
+            partitions.waiter().wake();
+        }
+    }
+}
+
 /// The sessions of this node.
 #[derive(Debug)]
 pub struct Sessions {
