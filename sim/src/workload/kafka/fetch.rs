@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Time that a broker may wait for new records.
-const MAX_WAIT: Duration = Duration::from_millis(300);
+/// Time that a broker may wait for new records. It is Kafka's default; a shorter poll never counts as quiet.
+const MAX_WAIT: Duration = Duration::from_millis(500);
 /// Deadline of a fetch.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Longest wait in one call of `poll`.
