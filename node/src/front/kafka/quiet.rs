@@ -3,9 +3,9 @@
 //! Its consumer repeats the request at once, and waking a thread for that request costs more than serving it. So the
 //! request stays in the socket until the next shared time, at which the node reads those of many consumers.
 //!
-//! No record waits for the pause: a change of a polled partition ends it. So do a request that is larger than the poll,
-//! and the end of the connection. Any other request waits for at most one slot (32 ms), on a connection where it might
-//! have waited for a whole poll.
+//! A change of a polled partition ends the pause, so new records do not wait for it. So do a request that is
+//! larger than the poll, and the end of the connection. Any other request, such as a seek or a small write,
+//! waits for at most one slot (32 ms), on a connection where it might have waited for a whole poll.
 
 use super::call::Call;
 use super::encoded_response::EncodedResponse;
