@@ -99,7 +99,7 @@ impl Metadata {
         self.is_version_14 && (self.elr != 0 || has_former)
     }
 
-    /// The record of former members ends with a change after which nothing else holds the high watermark.
+    /// The record of former members ends with an AlterPartition after which nothing else holds the high watermark.
     fn update_former(&mut self) {
         self.former &= self.replicas & !self.isr;
         if self.elr == 0 && size(self.isr) >= self.needed() {
@@ -162,7 +162,7 @@ impl Metadata {
         let partition = |m: &Metadata| (m.leader, m.leader_epoch, m.isr, m.elr, m.unclean_epoch, m.replicas);
         if partition(&self) != partition(before) {
             self.partition_epoch = before.partition_epoch + 1;
-            self.update_former();
+            self.former &= self.replicas;
         }
         self
     }

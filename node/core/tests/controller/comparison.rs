@@ -4,7 +4,7 @@ use super::{Fixture, fixture};
 use crate::common::{Cluster, id, tp};
 use strandline_core::controller::reassignment::drain_progress;
 use strandline_core::controller::{LogEnd, LogEndReport};
-use strandline_metadata::{Command, MetadataVersion};
+use strandline_metadata::{Command, Election, MetadataVersion};
 use strandline_record::{BrokerEpoch, LeaderEpoch, Offset, PartitionEpoch};
 
 /// All brokers are down. The ELR has 1 and 2.
@@ -160,6 +160,14 @@ fn a_replica_that_reports_its_lost_end_before_any_other_crash_is_known_stays_a_w
         fixture.crash_the_others();
         assert_eq!(fixture.leader_after(300), Some((1, true)));
     }
+}
+
+#[test]
+fn it_stays_a_witness_when_leadership_moves_between_brokers_that_may_have_crashed() {
+    let mut fixture = after_first_report(MetadataVersion::V15);
+    fixture.agree(Command::ElectLeader { tp: tp(0), kind: Election::To(id(1)) });
+    fixture.crash_the_others();
+    assert_eq!(fixture.leader_after(300), Some((1, true)));
 }
 
 #[test]

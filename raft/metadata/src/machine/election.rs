@@ -6,7 +6,7 @@ use super::transactions::abort_after_election;
 use crate::command::{Election, Rejection, Response};
 use crate::configs::{self, FlushMode};
 use crate::image::{DamageReport, Delta, Image, Partition};
-use crate::version::{KEPT_FORMER_MEMBERS_SINCE, LOG_COMPARISON_SINCE};
+use crate::version::LOG_COMPARISON_SINCE;
 use std::collections::BTreeSet;
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicPartition};
 
@@ -209,10 +209,6 @@ pub(super) fn recover(
 
 /// Removes the damaged replica from the ISR and the ELR. A new leader epoch starts in any case, so that the
 /// replica's acknowledgements in the old one no longer count.
-///
-/// The former members stay on record, even if the report empties the ELR beside an ISR that looks sufficient. Its members
-/// may have crashed too, and the election then needs the damaged replica as a witness. A leader that runs ends the record
-/// before its high watermark moves.
 pub(super) fn replica_damaged(
     image: &mut Image,
     id: BrokerId,
@@ -236,13 +232,5 @@ pub(super) fn replica_damaged(
     }
     let report = DamageReport { broker_epoch: epoch, from, leader_epoch: partition.leader_epoch };
     partition.damage_reports.insert(id, report);
-    let former = image.former_members.get(&tp).cloned();
-    let partition = put_partition(image, tp, partition, delta);
-    if let Some(former) = former
-        && image.metadata_version >= KEPT_FORMER_MEMBERS_SINCE
-        && !image.former_members.contains_key(&tp)
-    {
-        image.former_members.insert_mut(tp, former);
-    }
-    Ok(Response::Partition(partition))
+    Ok(Response::Partition(put_partition(image, tp, partition, delta)))
 }
