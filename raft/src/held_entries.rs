@@ -33,7 +33,8 @@ where
     S: Stream<Item = Append> + Unpin,
 {
     let read_index = peers.read_index.subscribe();
-    let merger = Merger { input: input.fuse(), peers, target, read_index, has_begun: false, awaited: None };
+    let input = input.fuse();
+    let merger = Merger { input, peers, target, read_index, has_begun: false, awaited: None, sent_commit: 0 };
     futures::stream::unfold(merger, |mut merger| async move {
         let request = merger.next().await?;
         Some((request, merger))
@@ -48,6 +49,8 @@ struct Merger<S> {
     has_begun: bool,
     /// Index of an entry whose commit the learner must learn at once.
     awaited: Option<u64>,
+    /// The last commit index that was certainly sent. A request without entries may still be left out.
+    sent_commit: u64,
 }
 
 impl<S: Stream<Item = Append> + Unpin> Merger<S> {
@@ -63,16 +66,18 @@ impl<S: Stream<Item = Append> + Unpin> Merger<S> {
         if self.awaited.is_some() {
             self.awaited = last_index(&request).filter(|last| !is_committed(&request, *last));
         }
+        if is_first || !request.entries.is_empty() {
+            self.sent_commit = request.leader_commit.map_or(0, |id| id.index);
+        }
         Some(request)
     }
 
     /// Adds the following requests to `held` until it must be sent.
     async fn collect(&mut self, held: &mut Append) {
-        let first_index = held.entries[0].log_id.index;
         let mut timer = std::pin::pin!(tokio::time::sleep_until(Instant::now() + HOLD_MAX));
         loop {
             let read_index = *self.read_index.borrow_and_update();
-            let is_read = read_index >= first_index && is_committed(held, read_index);
+            let is_read = read_index > self.sent_commit && is_committed(held, read_index);
             let is_awaited = self.awaited.is_some_and(|index| is_committed(held, index));
             if is_read || is_awaited || is_full(&held.entries) {
                 return;
@@ -207,6 +212,21 @@ mod tests {
         drop(proposing);
         assert_eq!(link.send(6, &[], 6), Some((5, 1, 6)));
         assert_eq!(link.send(6, &[&commit()], 6), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_of_an_entry_that_was_sent_before_its_commit_releases_the_next_one() {
+        let mut link = Link::to(LEARNER);
+        assert_eq!(link.send(5, &[&commit()], 5), None);
+        tokio::time::sleep(2 * HOLD_MAX).await;
+        assert_eq!(link.sent(), Some((5, 1, 5)));
+
+        // `CommitNotices` leaves this notice out, so only the next entry tells the learner of the commit.
+        assert_eq!(link.send(6, &[], 6), Some((6, 0, 6)));
+        assert_eq!(link.send(6, &[&commit()], 6), None);
+        link.peers.note_read(6);
+        assert_eq!(link.sent(), Some((6, 1, 6)));
+        assert_eq!(link.send(7, &[&commit()], 7), None);
     }
 
     #[tokio::test(start_paused = true)]
