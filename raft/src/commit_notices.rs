@@ -19,8 +19,8 @@ use strandline_metadata::Command;
 
 /// Largest entry that is decoded to find out whether its notice may be left out.
 const DECODED_BYTES_MAX: usize = 64 << 10;
-/// Number of recent entries whose kind is remembered.
-const KNOWN_KINDS: usize = 16;
+/// Number of recent entries whose kind is remembered. It exceeds the entries that are held for a learner.
+const KNOWN_KINDS: u64 = 1024;
 
 /// How a request travels to the follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,15 +74,21 @@ impl CommitNotices {
 
 /// Tells the streams to all members which entries have only offsets, so that an entry is decoded once.
 #[derive(Debug, Default)]
-pub struct EntryKinds(Mutex<[Option<(LogId, bool)>; KNOWN_KINDS]>);
+pub struct EntryKinds(Mutex<BTreeMap<u64, (LogId, bool)>>);
 
 impl EntryKinds {
     /// Whether the entry is of the kind [`ChangeKind::Offsets`]. False for a large one.
     pub fn has_only_offsets(&self, entry: &Entry) -> bool {
         let mut known = self.0.lock();
-        let slot = &mut known[entry.log_id.index as usize % KNOWN_KINDS];
-        slot.take_if(|(id, _)| *id != entry.log_id);
-        slot.get_or_insert_with(|| (entry.log_id, has_only_offsets(entry))).1
+        let slot = entry.log_id.index % KNOWN_KINDS;
+        if let Some((id, only_offsets)) = known.get(&slot)
+            && *id == entry.log_id
+        {
+            return *only_offsets;
+        }
+        let only_offsets = has_only_offsets(entry);
+        known.insert(slot, (entry.log_id, only_offsets));
+        only_offsets
     }
 }
 
@@ -126,6 +132,18 @@ pub mod tests {
             prev_log_id: Some(id(previous)),
             entries: entries.collect(),
             leader_commit: Some(id(committed)),
+        }
+    }
+
+    #[test]
+    fn the_entries_of_a_full_request_are_decoded_once() {
+        let commit = Command::CommitOffsets { group: "g".into(), member: None, offsets: Vec::new() };
+        let other = Command::AllocateProducerIds { count: 1 };
+        let kinds = EntryKinds::default();
+        // The log ids are the same, so only a second decoding would notice the other command.
+        for command in [&commit, &other] {
+            let entries = request(5, &[command; 256], 5).entries;
+            assert!(entries.iter().all(|entry| kinds.has_only_offsets(entry)));
         }
     }
 
