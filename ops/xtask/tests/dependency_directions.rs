@@ -153,6 +153,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     (
         "tokio::net",
         &[
+            "node/src/env/low_water.rs",
             "node/src/env/mod.rs",
             "node/src/env/resets.rs",
             "node/src/env/slow_reader.rs",

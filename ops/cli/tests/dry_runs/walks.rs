@@ -21,8 +21,13 @@ const DESTRUCTIVE: [&str; 11] = [
     "skip",
 ];
 /// Deletions that touch no record.
-const WITHOUT_RECORDS: [&str; 4] =
-    ["/v1/demo", "/v1/groups/{group}/consumers/{consumer}", "/v1/quotas", "/v1/users/{user}"];
+const WITHOUT_RECORDS: [&str; 5] = [
+    "/v1/demo",
+    "/v1/groups/{group}/consumers/{consumer}",
+    "/v1/quotas",
+    "/v1/roles/{role}",
+    "/v1/users/{user}",
+];
 
 /// Arguments with which a command changes the cluster of [`start`]. Other commands get samples for required ones.
 const ARGUMENTS: &[(&str, &str)] = &[
