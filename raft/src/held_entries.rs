@@ -7,6 +7,8 @@
 //! * once the index of another node's linearizable read is committed;
 //! * after [`HOLD_MAX`], or when they fill a request.
 //!
+//! A status that waits for another node's index releases nothing, and can take that long.
+//!
 //! To Raft this looks like a slow network. openraft matches responses to requests by their log ids, not by counting.
 
 use crate::network::Peers;

@@ -2,7 +2,7 @@
 //! once, and changes a compact table.
 //!
 //! Older images share the tables, so a change copies the page that it writes. Most groups have one page. A member of a
-//! group with thousands of partitions copies only the pages of its own partitions.
+//! group with thousands of partitions copies the list of pages, and the pages of its own partitions.
 
 use crate::image::{CommittedOffset, Image};
 use rpds::RedBlackTreeMapSync as Map;
@@ -190,7 +190,7 @@ fn metadata_bytes(offset: &CommittedOffset) -> u64 {
     offset.metadata.as_ref().map_or(0, |text| text.len() as u64)
 }
 
-/// Upper bound of the memory that a committed offset uses, in bytes; it takes less in a snapshot.
+/// Approximate memory that a committed offset uses, in bytes; it takes less in a snapshot.
 pub fn offset_cost(group: &str, offset: &CommittedOffset) -> u64 {
     OFFSET_BYTES + group.len() as u64 + metadata_bytes(offset)
 }
