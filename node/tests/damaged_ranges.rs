@@ -140,8 +140,9 @@ fn a_replica_without_its_segments_does_not_lead_until_it_has_copied_them() {
             }
         }
         node.start();
+        // The repair must outlast the first diagnosis, which may wait 2 s for the node that starts.
         for source in whole.map(|at| &side.nodes[at]) {
-            source.pace().set_read(Duration::from_millis(500), &source.disk);
+            source.pace().set_read(Duration::from_millis(1_500), &source.disk);
         }
         await_finding(side, "records-damaged", "t-0").await;
         let admin = side.sdk().admin();
