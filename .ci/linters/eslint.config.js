@@ -5,7 +5,7 @@ import ts from "typescript-eslint";
 
 const node = { process: "readonly", console: "readonly", Buffer: "readonly", URL: "readonly", fetch: "readonly",
   setTimeout: "readonly", clearTimeout: "readonly", setInterval: "readonly", clearInterval: "readonly",
-  performance: "readonly", AbortSignal: "readonly" };
+  performance: "readonly", AbortSignal: "readonly", URLSearchParams: "readonly" };
 const browser = { document: "readonly", window: "readonly", location: "readonly", getComputedStyle: "readonly",
   requestAnimationFrame: "readonly", innerWidth: "readonly", innerHeight: "readonly" };
 
