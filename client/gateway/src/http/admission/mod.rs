@@ -223,12 +223,12 @@ impl Admission {
     pub(crate) fn admit(&self, parts: &Parts, class: Class, bytes: usize) -> Result<Permit, Problem> {
         let holder = holder_of(parts, class);
         let address = parts.extensions.get::<Peer>().map(|peer| peer.0.ip());
-        if let Some(buckets) = &self.buckets {
-            if let Err(wait) = buckets.take(self.client(parts), self.started.elapsed()) {
-                self.count(Refusal::Rate);
-                self.report(Limit::HttpRate, &holder, || reporter::caller(&holder.user.principal, address));
-                return Err(Refusal::Rate.problem(wait));
-            }
+        if let Some(buckets) = &self.buckets
+            && let Err(wait) = buckets.take(self.client(parts), self.started.elapsed())
+        {
+            self.count(Refusal::Rate);
+            self.report(Limit::HttpRate, &holder, || reporter::caller(&holder.user.principal, address));
+            return Err(Refusal::Rate.problem(wait));
         }
         let (slots, shares, free) = match class {
             Class::Write => (&self.writes, &self.write_shares, self.free_writes()),
