@@ -86,6 +86,7 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let epochs = harness.agreed();
 
     lose_and_recover(harness, &lost, rng)?;
+    await_surviving_replicas(harness, &lost)?;
     // With too few replicas in sync, the first replacement waits until the second one is requested.
     harness.commands.submit(AdminCommand::ReplaceLostNode { node: lost[1] });
     for &node in &lost {
@@ -151,6 +152,18 @@ fn lose_and_recover(harness: &mut Harness<'_>, lost: &[u64], rng: &mut StdRng) -
     harness.until(SETTLING, "the recovered node does not lead", |harness| match harness.controller() {
         Some(_) => Ok(()),
         None => Err(format!("node {recovered} was recovered")),
+    })
+}
+
+/// Waits until each partition has a running replica. Until then, the replacement of a node is refused.
+fn await_surviving_replicas(harness: &mut Harness<'_>, lost: &[u64]) -> Result<(), Failure> {
+    harness.until(SETTLING, "a partition has no running replica after the recovery", |harness| {
+        let image = harness.agreed();
+        let runs = |id: &u64| !lost.contains(id) && image.brokers.get(id).is_some_and(|it| !it.fenced);
+        match image.partitions.iter().find(|(_, partition)| !partition.replicas.iter().any(runs)) {
+            Some((tp, _)) => Err(tp.to_string()),
+            None => Ok(()),
+        }
     })
 }
 
