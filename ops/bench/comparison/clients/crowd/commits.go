@@ -21,6 +21,7 @@ import (
 const (
 	transactionValueBytes = 100
 	retryPause            = 100 * time.Millisecond
+	newTopicWait          = 30 * time.Second
 )
 
 // A commit sends one commit of a client, and waits for its response.
@@ -61,7 +62,20 @@ func runCommitters(brokers kgo.Opt, topicName string, newCommitter committerFact
 	return nil
 }
 
+// describeTopic asks again while it reaches a node that does not know the new topic yet.
 func describeTopic(brokers kgo.Opt, name string) (kadm.TopicDetail, error) {
+	deadline := time.Now().Add(newTopicWait)
+	for {
+		topic, err := askForTopic(brokers, name)
+		if !errors.Is(err, kerr.UnknownTopicOrPartition) || time.Now().After(deadline) {
+			return topic, err
+		}
+		time.Sleep(retryPause)
+	}
+}
+
+// askForTopic uses a new client, which has no cached response.
+func askForTopic(brokers kgo.Opt, name string) (kadm.TopicDetail, error) {
 	admin, err := kadm.NewOptClient(brokers)
 	if err != nil {
 		return kadm.TopicDetail{}, err
