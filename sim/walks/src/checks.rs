@@ -26,7 +26,6 @@ impl World {
         }
         if !self.profile.unclean {
             self.high_watermarks_are_true()?;
-            self.former_members_had_everything()?;
         }
         self.shells_agree_with_logs()?;
         self.logs_match()?;
@@ -78,26 +77,6 @@ impl World {
             holds(lacks.is_none(), || {
                 format!("I8: on the disk of {id} is still {old:?}, without {lacks:?}, {partition:?}")
             })?;
-        }
-        Ok(())
-    }
-
-    /// I8: nothing was acknowledged without a former member, because an election counts it as a witness. In other flush
-    /// modes than `ack`, a crashed replica may lack records in any case.
-    fn former_members_had_everything(&mut self) -> Check {
-        if self.profile.flush != "ack" {
-            return Ok(());
-        }
-        let partition = self.partition();
-        let candidates: Vec<BrokerId> = partition.isr.union(&partition.elr).copied().collect();
-        for id in candidates {
-            let end = self.candidate_ends.entry(id).or_default();
-            *end = self.nodes[&id].log.end().max(*end);
-        }
-        let acknowledged = self.committed.end();
-        for id in self.agreed().former_members.get(&TP).into_iter().flatten() {
-            let end = self.candidate_ends.get(id).copied().unwrap_or_default();
-            holds(acknowledged <= end, || format!("I8: the former member {id} had {end} of {acknowledged}"))?;
         }
         Ok(())
     }

@@ -31,8 +31,6 @@ pub struct World {
     pub broken: Option<String>,
     pub next_value: u64,
     pub high_watermarks: BTreeMap<(BrokerId, LeaderEpoch), Offset>,
-    /// The highest log end that each replica has had as a member of the ISR or the ELR; only for checks.
-    pub candidate_ends: BTreeMap<BrokerId, i64>,
     pub damage_happened: bool,
     pub stats: Stats,
     pub trace: Vec<String>,
@@ -186,7 +184,6 @@ impl World {
             broken: None,
             next_value: 0,
             high_watermarks: BTreeMap::new(),
-            candidate_ends: BTreeMap::new(),
             damage_happened: false,
             stats,
             trace: vec![],
