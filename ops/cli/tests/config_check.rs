@@ -3,7 +3,7 @@
 use crate::common::{BIN, Dev, assert_says, free_ports};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 /// Runs a command for node 7 in `directory`, with only these variables. Returns the exit code and standard error.
 fn run(directory: &Path, line: &str, env: &[(&str, &str)]) -> (Option<i32>, String) {
-    let output = command(directory, line).envs(env.iter().copied()).output().expect("it runs");
+    let output = command(BIN, directory, line).envs(env.iter().copied()).output().expect("it runs");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn command(directory: &Path, line: &str) -> Command {
+fn command(program: &str, directory: &Path, line: &str) -> Command {
     let port = free_ports(3);
-    let mut command = Command::new(BIN);
+    let mut command = Command::new(program);
     command.current_dir(directory).args(line.split_whitespace()).env_clear();
     command.env("STRANDLINE_NODE_ID", "7").env("STRANDLINE_DATA_DIR", "data");
     command.env("STRANDLINE_FORM_CLUSTER", format!("7=127.0.0.1:{port}"));
@@ -85,11 +85,14 @@ fn files_that_only_the_service_may_read_are_warnings() {
         "--ingest-config=secret",
         "--tls-listeners=grpc --tls-certificate-file=secret --tls-key-file=secret --tls-ca-file=secret",
     ] {
-        let mut command = command(directory.path(), &format!("config check {flags}"));
         // Root reads every file.
-        if std::fs::read(&secret).is_ok() {
+        let is_root = std::fs::read(&secret).is_ok();
+        // Another user may not enter the directories above the program, as in /root, but can run it as an open file.
+        let program = if is_root { "/proc/self/fd/0" } else { BIN };
+        let mut command = command(program, directory.path(), &format!("config check {flags}"));
+        if is_root {
             std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
-            command.uid(NOBODY);
+            command.stdin(File::open(BIN).unwrap()).uid(NOBODY);
         }
         let output = command.output().expect("it runs");
         let errors = String::from_utf8_lossy(&output.stderr);
