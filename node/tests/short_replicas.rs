@@ -103,6 +103,38 @@ fn an_undamaged_replica_leads_although_one_node_is_late_and_one_has_a_bad_sector
     }
 }
 
+#[test]
+fn a_lost_end_that_is_reported_before_the_other_crashes_are_known_delays_no_election_from_version_15_on() {
+    for (version, waits) in [(MetadataVersion::V14, true), (MetadataVersion::V15, false)] {
+        on_three_nodes_of(version, async |side| {
+            side.write("t", 0, &["second"]).await;
+            let late = side.leader("t", 0).await;
+            let good = (late + 1) % 3;
+            let damaged = (late + 2) % 3;
+            // A machine without power refuses no connection, so it is fenced only after its session.
+            side.nodes[late].hang(Duration::from_secs(60));
+            side.nodes[damaged].kill();
+            zero_journal_sector(&side.nodes[damaged], "second");
+            let view = side.nodes[damaged].start_observed();
+            let partition = || view.get()?.image().partitions.values().next().cloned();
+            let began = Instant::now();
+            while partition().is_none_or(|it| it.damage_reports.is_empty()) {
+                assert!(began.elapsed() < Duration::from_secs(30), "no lost end is reported");
+                sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(partition().unwrap().isr.len(), 2, "no other crash is known");
+
+            side.nodes[late].kill();
+            side.nodes[good].kill();
+            side.nodes[good].start();
+            sleep(side.nodes[0].config.crash_election_wait / 2).await;
+            assert_eq!(partition().unwrap().leader.is_none(), waits, "version {version}");
+            sleep(side.nodes[0].config.crash_election_wait).await;
+            side.await_records("t", 0, &ALL).await;
+        });
+    }
+}
+
 /// Zeroes the sectors of a node's journal that hold this value.
 fn zero_journal_sector(node: &Node, value: &str) {
     let mut found = 0;

@@ -45,7 +45,7 @@ impl Replication {
                     start: replica.log.end(),
                     isr: image.isr,
                     partition_epoch: image.partition_epoch,
-                    has_elr: image.has_elr(),
+                    has_elr: image.has_elr(rules),
                     unanswered: false,
                     adds: 0,
                     removes: 0,
@@ -66,7 +66,7 @@ impl Replication {
             }
         } else if let Some(leader) = replica.leader_mut() {
             if image.partition_epoch > leader.partition_epoch {
-                leader.adopt(image.partition_epoch, image.isr, image.has_elr());
+                leader.adopt(image.partition_epoch, image.isr, image.has_elr(rules));
             }
             for f in (0..BROKERS).filter(|&f| !has(image.replicas, f)) {
                 replica.acks[f] = None;

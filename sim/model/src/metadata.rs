@@ -35,6 +35,9 @@ pub struct Metadata {
     pub elr: u8,
     /// Members of the ELR that have crashed since they were in sync.
     pub crashed: u8,
+    /// Replicas that have left the ELR through damage, and still count as witnesses. The real metadata has these only if
+    /// a member of the ELR has crashed.
+    pub former: u8,
     pub min_isr: u8,
     pub unclean_epoch: u8,
     /// The last rewind. It stays after EndRewind, for the properties.
@@ -90,9 +93,18 @@ impl Metadata {
         self.is_version_14 && !self.flush_later
     }
 
-    /// Whether the leader sees members of the ELR. Leaders of earlier releases do not look at it.
-    pub fn has_elr(&self) -> bool {
-        self.is_version_14 && self.elr != 0
+    /// Whether the leader sees members of the ELR, or former ones. Leaders of earlier releases do not look at them.
+    pub fn has_elr(&self, rules: &Rules) -> bool {
+        let has_former = rules.hw_waits_for_former_members && self.former != 0;
+        self.is_version_14 && (self.elr != 0 || has_former)
+    }
+
+    /// The record of former members ends with an AlterPartition after which nothing else holds the high watermark.
+    fn update_former(&mut self) {
+        self.former &= self.replicas & !self.isr;
+        if self.elr == 0 && size(self.isr) >= self.needed() {
+            self.former = 0;
+        }
     }
 
     fn empty_elr_if(&mut self, rule: bool) {
@@ -150,6 +162,7 @@ impl Metadata {
         let partition = |m: &Metadata| (m.leader, m.leader_epoch, m.isr, m.elr, m.unclean_epoch, m.replicas);
         if partition(&self) != partition(before) {
             self.partition_epoch = before.partition_epoch + 1;
+            self.former &= self.replicas;
         }
         self
     }
@@ -246,7 +259,11 @@ impl Metadata {
                 m.elect(rules);
             }
         }
-        m.seal(self)
+        m = m.seal(self);
+        if m.keeps_candidates() {
+            m.former = self.former | self.elr & bit(b);
+        }
+        m
     }
 
     /// The command names each partition of the topic, so it raises their epochs.
@@ -327,6 +344,7 @@ impl Metadata {
             m.elr = 0;
         }
         m.crashed &= m.elr;
+        m.update_former();
         m.partition_epoch += 1; // Also without a change: it ends pending proposals.
         Ok(m)
     }

@@ -31,6 +31,7 @@ impl Model for Replication {
             isr: bounds.start_isr,
             elr: 0,
             crashed: 0,
+            former: 0,
             min_isr: bounds.start_min_isr,
             unclean_epoch: 0,
             rewind: None,
@@ -48,6 +49,7 @@ impl Model for Replication {
             lineage: 0,
             deleted: 0,
             short: None,
+            before_damage: Log::EMPTY,
             two_values: false,
             assertion: false,
             no_progress: false,
@@ -147,6 +149,9 @@ impl Replication {
             }
             Action::Damage(b, from) => {
                 let replica = &mut s.replicas[b];
+                if self.bounds.keeps_candidates {
+                    s.before_damage = replica.log;
+                }
                 replica.truncate(from);
                 (replica.disk, replica.flush) = (replica.log, None);
                 replica.damaged = true;
@@ -276,7 +281,7 @@ impl Replication {
                 Verdict::Applied {
                     partition_epoch: next.partition_epoch,
                     isr: next.isr,
-                    has_elr: next.has_elr(),
+                    has_elr: next.has_elr(&self.rules),
                 }
             }
             Err(verdict) => verdict,

@@ -32,6 +32,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("removal_counts_once_committed", "isr"),
     ("hw_needs_min_isr", "elr"),
     ("hw_waits_for_elr", "candidates"),
+    ("hw_waits_for_former_members", "candidates-damage"),
     ("new_replicas_count_after_answer", "reassign-new"),
     ("hw_needs_current_broker_epoch", "flush-later-join-two"),
     ("pending_accumulates", "alters"),

@@ -10,7 +10,7 @@ use stateright::Property;
 
 type Condition = fn(&Replication, &State) -> bool;
 
-const ALWAYS: [(&str, Condition); 16] = [
+const ALWAYS: [(&str, Condition); 17] = [
     ("I1 a current leader has all that was acknowledged", |_, s| {
         let current = |r: &&Replica| r.leader().is_some_and(|l| l.epoch >= s.agreed().leader_epoch);
         s.between_lineages() || s.replicas.iter().filter(current).all(|r| has_all(s, &r.log))
@@ -58,6 +58,9 @@ const ALWAYS: [(&str, Condition); 16] = [
         let has_other_cause =
             used.alters + used.reassignments + used.uncleans + used.rewinds + agreed.reported > 0;
         !agreed.keeps_candidates() || has_other_cause || agreed.isr | agreed.elr == m.bounds.start_isr
+    }),
+    ("I8 a former member had all that was acknowledged", |m, s| {
+        m.bounds.may_lose_records() || s.agreed().former == 0 || has_all(s, &s.before_damage)
     }),
     ("I9 the maximal ISR is a superset of the ISR", |_, s| {
         let agreed = s.agreed();

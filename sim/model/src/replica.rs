@@ -24,7 +24,7 @@ pub struct Leader {
     /// Committed ISR and its partition epoch, from the image or a response.
     pub isr: u8,
     pub partition_epoch: u8,
-    /// The ELR has members under that partition epoch.
+    /// The ELR has members, or former ones, under that partition epoch.
     pub has_elr: bool,
     /// An AlterPartition with `partition_epoch` is pending; the members that it may add.
     pub unanswered: bool,

@@ -96,6 +96,8 @@ rules! {
     hw_needs_min_isr,
     /// Where candidates are kept, the high watermark does not move while the ELR has members.
     hw_waits_for_elr,
+    /// It does not move either while a replica that has left the ELR through damage is a former member.
+    hw_waits_for_former_members,
     /// After a response that its image does not show yet, the leader counts new replicas for the minimum.
     new_replicas_count_after_answer,
     /// An acknowledgement counts only under the current broker epoch.

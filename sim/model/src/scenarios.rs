@@ -77,6 +77,11 @@ scenarios! {
     // The same with returns, where one replica suffices.
     Quick "candidates-two" like "candidates" => leader_epochs: 3, unfences: 1, alters: 2, lag: 2, start_min_isr: 1,
         start_isr: 0b011, start_replicas: 0b011;
+    // A fenced member reports a lost end, and stays a witness.
+    Quick "candidates-damage" like "candidates" => records: 2, fences: 1, damages: 1, start_min_isr: 1,
+        start_isr: 0b011, start_replicas: 0b011;
+    // The same with further fences, a return and older images.
+    Deep "candidates-damage-elr" like "damage-elr" => records: 2, alters: 1, lag: 2, keeps_candidates: true;
     Deep "candidates-elr" like "elr" => keeps_candidates: true;
     Deep "candidates-min-isr" like "min-isr" => alters: 1, keeps_candidates: true;
     // Members crash one after the other, and one has lost its tail without a sign.

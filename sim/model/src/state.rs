@@ -34,7 +34,7 @@ pub struct Bounds {
     pub start_replicas: u8,
     /// The topic starts with a flush mode other than `ack`.
     pub flush_later: bool,
-    /// The rules of metadata version 14: only the leader empties the ELR.
+    /// The rules of metadata versions 14 and 15: only the leader empties the ELR.
     pub keeps_candidates: bool,
     /// Power losses may keep any part of the unflushed records, instead of none or all of them.
     pub partial_loss: bool,
@@ -183,6 +183,8 @@ pub struct State {
     pub deleted: u8,
     /// The broker that has lost flushed records without a sign.
     pub short: Option<u8>,
+    /// The log of the last damaged replica before its damage. Set only where candidates are kept.
+    pub before_damage: Log,
     /// The high watermark of some leader passed an offset that already had another value.
     pub two_values: bool,
     /// A follower truncated below its own high watermark.

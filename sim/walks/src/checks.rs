@@ -19,6 +19,7 @@ impl World {
         }
         let leaders = self.nodes.values().filter(|node| node.leader().is_some()).count();
         self.stats.two_leaders += u64::from(leaders > 1);
+        self.note_flushed_records();
         // Not checked from an unclean election until its leader, or a later one, has made records visible.
         if self.committed.since == self.partition().unclean_epoch {
             self.current_leaders_hold_everything()?;
@@ -26,6 +27,7 @@ impl World {
         }
         if !self.profile.unclean {
             self.high_watermarks_are_true()?;
+            self.former_members_had_everything()?;
         }
         self.shells_agree_with_logs()?;
         self.logs_match()?;
@@ -77,6 +79,30 @@ impl World {
             holds(lacks.is_none(), || {
                 format!("I8: on the disk of {id} is still {old:?}, without {lacks:?}, {partition:?}")
             })?;
+        }
+        Ok(())
+    }
+
+    /// Notes the records that each replica has on disk now.
+    fn note_flushed_records(&mut self) {
+        for node in self.nodes.values() {
+            let flushed = (node.log.start..node.log.durable).filter_map(|offset| node.log.get(offset));
+            self.ever_flushed.extend(flushed.map(|record| (node.id, record.value)));
+        }
+    }
+
+    /// I8: a former member once had every acknowledged record on disk, because an election counts it as a witness. It may
+    /// have lost them even before its admission to the ISR was agreed. In other flush modes than `ack`, a crashed replica
+    /// may lack records in any case.
+    fn former_members_had_everything(&self) -> Check {
+        if self.profile.flush != "ack" {
+            return Ok(());
+        }
+        for id in self.agreed().former_members.get(&TP).into_iter().flatten() {
+            for (offset, record) in self.committed.to_be_kept(i64::MAX) {
+                let had = self.ever_flushed.contains(&(*id, record.value));
+                holds(had, || format!("I8: the former member {id} never had offset {offset}"))?;
+            }
         }
         Ok(())
     }

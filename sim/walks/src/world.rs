@@ -3,7 +3,7 @@
 use crate::committed::CommittedRecords;
 use crate::log::{Log, Record};
 use crate::profile::Profile;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::partition::{
     Effects, FetchResponse, FlushToken, Follower, FollowerAck, FollowerRequest, IdleReason, Leader,
     LeaderConfig, LogState, Replica, Role, RoleChange,
@@ -31,6 +31,8 @@ pub struct World {
     pub broken: Option<String>,
     pub next_value: u64,
     pub high_watermarks: BTreeMap<(BrokerId, LeaderEpoch), Offset>,
+    /// The values of the records that each replica has ever had on disk; only for checks.
+    pub ever_flushed: BTreeSet<(BrokerId, u64)>,
     pub damage_happened: bool,
     pub stats: Stats,
     pub trace: Vec<String>,
@@ -184,6 +186,7 @@ impl World {
             broken: None,
             next_value: 0,
             high_watermarks: BTreeMap::new(),
+            ever_flushed: BTreeSet::new(),
             damage_happened: false,
             stats,
             trace: vec![],

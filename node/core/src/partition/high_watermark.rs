@@ -1,8 +1,9 @@
 //! The rule by which the high watermark advances.
 //!
 //! HW := max(HW, min over the maximal ISR of the acknowledged ends, the leader's own included), and only
-//! while the committed ISR has at least `min.insync.replicas` members and the ELR has none. A member that has
-//! acknowledged nothing in this leader epoch under its current broker epoch keeps the high watermark where it is.
+//! while the committed ISR has at least `min.insync.replicas` members, the ELR has none, and no former members are
+//! on record. A member that has acknowledged nothing in this leader epoch under its current broker epoch keeps the high
+//! watermark where it is.
 //!
 //! # Why the ELR holds it back
 //!
@@ -28,8 +29,15 @@
 //! agreed, a candidate would lack acknowledged records. Deciding by the uptimes of the processes who was in sync would
 //! make a clock part of the decision.
 //!
-//! A replica that reports a lost end leaves the candidates at once. If it does so before any other member is fenced, it
-//! is not recorded as a former member, and a single other replica leads only after `crash.election.wait.ms`.
+//! # Why former members hold it back
+//!
+//! A crashed replica that reports a lost end leaves the ELR at once, perhaps before any other member is fenced. From
+//! metadata version 15 on it stays a former member, so the election after a power cut counts it as a witness in every
+//! order of the commands. That is right only if it had every acknowledged record before its damage:
+//! 1. It had them when it reported, because it was in the ELR.
+//! 2. The report begins a leader epoch. A leader of an earlier epoch still waits for the replica, or for the ELR.
+//! 3. A leader of this epoch or a later one sees the former member, and holds its high watermark as for the ELR. The same
+//!    proposal ends both records.
 
 use strandline_record::Offset;
 
@@ -45,12 +53,17 @@ pub(super) struct Inputs<I> {
     pub min_insync: usize,
     /// Whether the ELR has members. They may be elected, and need not have anything above the current value.
     pub has_elr: bool,
+    /// Whether former members are on record. An election takes them for witnesses of every acknowledged record.
+    pub has_former_members: bool,
 }
 
 /// Returns the new high watermark, which is never below the current one.
 pub(super) fn advance(inputs: Inputs<impl Iterator<Item = Option<Offset>>>) -> Offset {
-    let Inputs { current, own, others, committed_isr, min_insync, has_elr } = inputs;
+    let Inputs { current, own, others, committed_isr, min_insync, has_elr, has_former_members } = inputs;
     if committed_isr < min_insync || has_elr {
+        return current;
+    }
+    if has_former_members {
         return current;
     }
     let mut end = own;
@@ -69,8 +82,16 @@ mod tests {
 
     fn at(current: i64, own: i64, others: &[Option<i64>], committed_isr: usize, min_insync: usize) -> i64 {
         let others = others.iter().map(|end| end.map(Offset));
-        let current = Offset(current);
-        advance(Inputs { current, own: Offset(own), others, committed_isr, min_insync, has_elr: false }).get()
+        let inputs = Inputs {
+            current: Offset(current),
+            own: Offset(own),
+            others,
+            committed_isr,
+            min_insync,
+            has_elr: false,
+            has_former_members: false,
+        };
+        advance(inputs).get()
     }
 
     #[test]

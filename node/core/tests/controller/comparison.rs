@@ -4,7 +4,7 @@ use super::{Fixture, fixture};
 use crate::common::{Cluster, id, tp};
 use strandline_core::controller::reassignment::drain_progress;
 use strandline_core::controller::{LogEnd, LogEndReport};
-use strandline_metadata::{Command, MetadataVersion};
+use strandline_metadata::{Command, Election, MetadataVersion};
 use strandline_record::{BrokerEpoch, LeaderEpoch, Offset, PartitionEpoch};
 
 /// All brokers are down. The ELR has 1 and 2.
@@ -124,6 +124,85 @@ fn an_undamaged_replica_leads_although_one_broker_is_late_and_one_has_lost_its_e
         fixture.agree(Command::ReplicaDamaged { id: id(2), epoch, tp: tp(0), from: Offset(100) });
         assert_eq!(fixture.leader_after(300), Some((1, true)), "{order:?}");
     }
+}
+
+/// Three brokers in sync at this version, of which 2 has crashed and has reported a lost end.
+fn after_first_report(version: MetadataVersion) -> Fixture {
+    let mut cluster = Cluster::of(3);
+    cluster.apply(Command::SetMetadataVersion { version });
+    cluster.topic(&[&[3, 2, 1]], &[]);
+    let mut fixture = fixture(cluster);
+    fixture.restart(2, 1, 90).has_lost_end = true;
+    fixture.report_lost_end(2);
+    fixture
+}
+
+impl Fixture {
+    fn report_lost_end(&mut self, broker: u64) {
+        let epoch = self.cluster.epoch(broker);
+        self.agree(Command::ReplicaDamaged { id: id(broker), epoch, tp: tp(0), from: Offset(90) });
+    }
+
+    /// Broker 3 stays down, and broker 1 returns from a crash.
+    fn crash_the_others(&mut self) {
+        self.agree(Command::FenceBroker { id: id(3), epoch: self.cluster.epoch(3) });
+        self.restart(1, 1, 100);
+    }
+}
+
+#[test]
+fn a_replica_that_reports_its_lost_end_before_any_other_crash_is_known_stays_a_witness() {
+    for is_repeated in [false, true] {
+        let mut fixture = after_first_report(MetadataVersion::V15);
+        if is_repeated {
+            fixture.report_lost_end(2);
+        }
+        fixture.crash_the_others();
+        assert_eq!(fixture.leader_after(300), Some((1, true)));
+    }
+}
+
+#[test]
+fn it_stays_a_witness_when_leadership_moves_between_brokers_that_may_have_crashed() {
+    let mut fixture = after_first_report(MetadataVersion::V15);
+    fixture.agree(Command::ElectLeader { tp: tp(0), kind: Election::To(id(1)) });
+    fixture.crash_the_others();
+    assert_eq!(fixture.leader_after(300), Some((1, true)));
+}
+
+#[test]
+fn it_is_no_witness_once_a_leader_may_have_gone_on_without_it() {
+    let mut gone_on = after_first_report(MetadataVersion::V15);
+    let partition = gone_on.cluster.partition(0).clone();
+    let isr = partition.isr.iter().map(|member| (*member, gone_on.cluster.epoch(member.get()))).collect();
+    gone_on.agree(Command::AlterPartition {
+        tp: tp(0),
+        requester: id(3),
+        leader_epoch: partition.leader_epoch,
+        partition_epoch: partition.partition_epoch,
+        isr,
+    });
+    // A leader of version 14 goes on without a proposal.
+    for mut fixture in [gone_on, after_first_report(MetadataVersion::V14)] {
+        fixture.crash_the_others();
+        assert_eq!(fixture.leader_after(29_000), None);
+        assert_eq!(fixture.leader_after(2_000), Some((1, true)));
+    }
+}
+
+/// A power cut gives these commands and logs. So does a history in which 3 and 1 acknowledged records up to offset 200
+/// while 2 was away, and the disk of 1 lost them in a later crash: below version 14, that takes no command.
+#[test]
+fn below_version_14_the_first_broker_to_be_fenced_is_no_witness_because_it_may_have_missed_records() {
+    let mut cluster = Cluster::of(3);
+    cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V13 });
+    cluster.topic(&[&[3, 2, 1]], &[]);
+    let mut fixture = fixture(cluster);
+    fixture.restart(2, 1, 100);
+    fixture.crash_the_others();
+    assert_eq!(fixture.leader_after(20_000), None);
+    fixture.restart(3, 1, 200);
+    assert_eq!(fixture.leader_after(300), Some((3, true)));
 }
 
 #[test]

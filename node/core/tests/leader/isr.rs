@@ -261,3 +261,18 @@ fn a_candidate_that_returns_without_visible_records_leaves_the_elr_of_an_idle_pa
     let _ = fixture.agreed(effects);
     assert!(fixture.cluster.partition(0).elr.is_empty());
 }
+
+#[test]
+fn the_high_watermark_passes_a_crashed_replica_with_a_lost_end_only_after_a_proposal() {
+    let mut fixture = fixture();
+    fixture.cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V15 });
+    let epoch = fixture.cluster.register(3, None);
+    fixture.cluster.apply(Command::ReplicaDamaged { id: id(3), epoch, tp: tp(0), from: Offset(0) });
+    fixture.leader = lead(&fixture.cluster, 0, 0);
+    assert!(fixture.cluster.partition(0).elr.is_empty());
+    assert!(fixture.write(5).is_empty(), "2 may have crashed as well");
+    let effects = fixture.caught_up(2, 5);
+    assert_eq!((advanced(&effects), proposed(&effects)), (None, vec![1, 2]));
+    assert_eq!(advanced(&fixture.agreed(effects)), Some(5));
+    assert!(fixture.cluster.image.former_members.is_empty());
+}

@@ -48,7 +48,13 @@ pub(super) fn alter(
     } else {
         partition.elr.clear();
     }
-    Ok(Response::Partition(put_partition(image, tp, partition, delta)))
+    let partition = put_partition(image, tp, partition, delta);
+    // The high watermark may now pass what the former members had.
+    if partition.elr.is_empty() && partition.isr.len() >= settings(image, tp, &partition).min_insync_replicas
+    {
+        image.former_members.remove_mut(&tp);
+    }
+    Ok(Response::Partition(partition))
 }
 
 /// Replaces the replica list by compare-and-set on the partition epoch.

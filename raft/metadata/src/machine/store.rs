@@ -4,7 +4,9 @@ use super::replication;
 use crate::command::{Rejection, Response};
 use crate::configs::{FlushMode, TopicSettings};
 use crate::image::{Broker, Delta, Image, Partition};
-use crate::version::{FORMER_MEMBERS_SINCE, KEPT_CANDIDATES_SINCE, NEW_REPLICAS_SINCE};
+use crate::version::{
+    FORMER_MEMBERS_SINCE, KEPT_CANDIDATES_SINCE, KEPT_FORMER_MEMBERS_SINCE, NEW_REPLICAS_SINCE,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, PartitionEpoch, TopicPartition};
@@ -118,16 +120,22 @@ fn record_new_replicas(image: &mut Image, tp: TopicPartition, next: &Partition) 
 
 /// Records replicas that leave the ISR and the ELR while the high watermark cannot move: until it can, they may hold
 /// records that no other replica has.
+///
+/// From metadata version 15 on, where candidates are kept, only the leader's AlterPartition ends the record. The members of
+/// an ISR that looks sufficient may have crashed too, and the election then needs the former members as witnesses.
 fn record_former_members(image: &mut Image, tp: TopicPartition, next: &Partition) {
-    let mut former = BTreeSet::new();
-    if !next.elr.is_empty() || next.isr.len() < settings(image, tp, next).min_insync_replicas {
-        former = image.former_members.get(&tp).cloned().unwrap_or_default();
+    let settings = settings(image, tp, next);
+    let is_kept = image.metadata_version >= KEPT_FORMER_MEMBERS_SINCE && keeps_candidates(image, &settings);
+    let mut former = image.former_members.get(&tp).cloned().unwrap_or_default();
+    if !next.elr.is_empty() || next.isr.len() < settings.min_insync_replicas {
         if let Some(before) = image.partitions.get(&tp) {
             let members = before.isr.union(&before.elr).copied();
             former.extend(members.filter(|b| !next.elr.contains(b)));
         }
-        former.retain(|b| next.replicas.contains(b) && !next.isr.contains(b));
+    } else if !is_kept {
+        former.clear();
     }
+    former.retain(|b| next.replicas.contains(b) && !next.isr.contains(b));
     if !former.is_empty() {
         image.former_members.insert_mut(tp, former);
     } else if image.former_members.contains_key(&tp) {

@@ -116,6 +116,8 @@ pub struct Leader {
     isr: Isr,
     /// Whether the ELR has members, under the partition epoch of `isr`.
     has_elr: bool,
+    /// Whether former members are on record, under the same partition epoch.
+    has_former_members: bool,
     /// Followers outside the ISR for which the high watermark waits, and until when.
     joining: BTreeMap<BrokerId, u64>,
     /// Registrations of the replicas' brokers (this one included) in the image; unregistered brokers are
@@ -186,6 +188,7 @@ impl Leader {
             truncations,
             isr: Isr::new(partition.isr.clone(), partition.partition_epoch),
             has_elr: !partition.elr.is_empty(),
+            has_former_members: image.former_members.contains_key(&tp),
             joining: BTreeMap::new(),
             brokers: BTreeMap::new(),
             followers: Followers::new(),
@@ -375,7 +378,7 @@ impl Leader {
         }
         assert_eq!(partition.leader_epoch, self.epoch, "{}: images never go back", self.tp);
         self.rules = TopicRules::read(image, self.tp, partition);
-        self.adopt(partition);
+        self.adopt(partition, image.former_members.contains_key(&self.tp));
         self.update_replicas(partition, image, now_ms);
         self.check();
         let mut effects = self.try_advance();
@@ -398,7 +401,8 @@ impl Leader {
                 return self.depose(DeposeReason::Epoch(partition.leader_epoch));
             }
             Ok(partition) if partition.leader_epoch == self.epoch => {
-                if !self.adopt(partition) {
+                // An AlterPartition leaves former members only beside an ISR that is too small to go on.
+                if !self.adopt(partition, false) {
                     return Effects::default();
                 }
                 self.check();
@@ -439,10 +443,11 @@ impl Leader {
     }
 
     /// Takes the ISR and the ELR of a higher partition epoch, and returns whether it is one.
-    fn adopt(&mut self, partition: &Partition) -> bool {
+    fn adopt(&mut self, partition: &Partition, has_former_members: bool) -> bool {
         let is_newer = self.isr.adopt(&partition.isr, partition.partition_epoch);
         if is_newer {
             self.has_elr = !partition.elr.is_empty();
+            self.has_former_members = has_former_members;
         }
         is_newer
     }
@@ -492,6 +497,7 @@ impl Leader {
             committed_isr: self.isr.committed().len(),
             min_insync: self.min_insync(),
             has_elr: self.has_elr,
+            has_former_members: self.has_former_members,
         });
         assert!(advanced >= self.high_watermark && advanced <= self.log_end);
         let moved = advanced > self.high_watermark;
@@ -502,10 +508,11 @@ impl Leader {
     }
 
     /// Whether an AlterPartition should empty the ELR: it keeps back records that enough replicas have, or a replica
-    /// outside the ISR has returned without visible records. Until then its members stay candidates.
+    /// outside the ISR has returned without visible records. Until then its members stay candidates. The same holds for
+    /// the record of former members.
     fn should_empty_elr(&self) -> bool {
         let committed = self.isr.committed();
-        if !self.has_elr || committed.len() < self.min_insync() {
+        if !(self.has_elr || self.has_former_members) || committed.len() < self.min_insync() {
             return false;
         }
         let visible = self.high_watermark;
