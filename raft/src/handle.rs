@@ -182,7 +182,8 @@ impl RaftHandle {
     }
 
     /// Like [`RaftHandle::propose`], but waits for others to share its log entry, until `linger` has passed
-    /// since this node's previous batch. No later proposal overtakes it or is delayed by it.
+    /// since this node's previous batch. Under load it may also wait up to 20 ms for the callers of that batch. No later
+    /// proposal overtakes it or is delayed by it.
     pub async fn propose_lingering(
         &self,
         command: Command,
@@ -421,10 +422,11 @@ impl Inner {
         if !self.is_leader() {
             return Outcome::NotProposed("this node is not the leader".to_owned());
         }
-        if let Err(why) = proposal_queue::check_forwarded(count, &commands) {
-            return Outcome::NotProposed(why);
-        }
+        let dispatch = match proposal_queue::check_forwarded(count, &commands) {
+            Ok(dispatch) => dispatch,
+            Err(why) => return Outcome::NotProposed(why),
+        };
         // The forwarding node has its own deadline, and reports the outcome known at that time.
-        self.enqueue(count, commands, Instant::now() + Duration::from_secs(10), Dispatch::OnlyHere).await
+        self.enqueue(count, commands, Instant::now() + Duration::from_secs(10), dispatch).await
     }
 }

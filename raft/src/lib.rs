@@ -58,6 +58,7 @@ mod held_entries;
 pub mod io;
 mod join_barrier;
 mod leadership;
+mod linger;
 mod log;
 mod loss;
 mod membership;

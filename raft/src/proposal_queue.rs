@@ -1,5 +1,6 @@
 //! Proposals on their way from their callers to `proposals`.
 
+use crate::change_kind::ChangeKind;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -32,8 +33,10 @@ pub enum Dispatch {
     /// Without delay, but never to another leader: another node has forwarded the commands, or they are only
     /// right while this node leads.
     OnlyHere,
-    /// To the leader, at the latest this long after the node's previous batch.
+    /// To the leader, together with others, for which it waits as `linger` describes.
     Linger(Duration),
+    /// Offsets that another node has forwarded: never to another leader, and like a linger of zero.
+    LingerHere,
 }
 
 /// Commands of one caller, which have a common outcome.
@@ -49,14 +52,15 @@ pub struct QueuedProposal {
 
 impl QueuedProposal {
     pub fn is_only_here(&self) -> bool {
-        self.dispatch == Dispatch::OnlyHere
+        matches!(self.dispatch, Dispatch::OnlyHere | Dispatch::LingerHere)
     }
 
-    /// The time at which it must be sent, given that of the node's previous batch.
-    pub fn due(&self, previous_batch: Instant) -> Instant {
+    /// `None` if it must be sent without delay.
+    pub fn linger(&self) -> Option<Duration> {
         match self.dispatch {
-            Dispatch::Linger(linger) => previous_batch + linger,
-            Dispatch::AtOnce | Dispatch::OnlyHere => previous_batch,
+            Dispatch::Linger(linger) => Some(linger),
+            Dispatch::LingerHere => Some(Duration::ZERO),
+            Dispatch::AtOnce | Dispatch::OnlyHere => None,
         }
     }
 }
@@ -82,23 +86,28 @@ impl ProposalState {
     }
 }
 
-/// Checks commands forwarded by another node: every byte becomes part of the log on all nodes.
-pub fn check_forwarded(count: u32, commands: &[u8]) -> Result<(), String> {
+/// Checks commands forwarded by another node: every byte becomes part of the log on all nodes. Returns how
+/// they are sent.
+pub fn check_forwarded(count: u32, commands: &[u8]) -> Result<Dispatch, String> {
     if commands.len() > MAX_PROPOSAL_BYTES {
         return Err(format!("a proposal of {} bytes is too large", commands.len()));
     }
     let mut rest = commands;
+    let mut dispatch = Dispatch::LingerHere;
     for _ in 0..count {
         let (command, behind) = Command::decode_prefix(rest).map_err(|e| e.to_string())?;
         if matches!(command, Command::Batch(_)) {
             return Err("batches cannot be nested".to_owned());
+        }
+        if ChangeKind::of_command(&command) != ChangeKind::Offsets {
+            dispatch = Dispatch::OnlyHere;
         }
         rest = behind;
     }
     if count == 0 || !rest.is_empty() {
         return Err("the number of commands does not match".to_owned());
     }
-    Ok(())
+    Ok(dispatch)
 }
 
 /// Encodes and concatenates `commands`.
@@ -119,7 +128,7 @@ mod tests {
         let commands =
             [Command::AllocateProducerIds { count: 1 }, Command::UnregisterBroker { id: BrokerId(3) }];
         let bytes = encode_commands(&commands);
-        assert_eq!(check_forwarded(2, &bytes), Ok(()));
+        assert_eq!(check_forwarded(2, &bytes), Ok(Dispatch::OnlyHere));
         assert!(check_forwarded(1, &bytes).is_err());
         assert!(check_forwarded(3, &bytes).is_err());
         assert!(check_forwarded(0, &[]).is_err());

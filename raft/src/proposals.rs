@@ -13,6 +13,7 @@
 use crate::forwarding::{Forwarding, Leader};
 use crate::handle::Inner;
 use crate::leadership::hand_over_if_delayed;
+use crate::linger::Linger;
 use crate::network::was_not_sent;
 use crate::proposal_queue::{Dispatch, Outcome, ProposalState, QUEUE, QueuedProposal};
 use crate::proto::{self, proposal_reply};
@@ -26,7 +27,8 @@ use strandline_metadata::{Command, Response};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-const BATCH_COMMANDS: u32 = 1024;
+/// Most commands in a batch, unless a single proposal has more.
+pub const BATCH_COMMANDS: u32 = 1024;
 const BATCH_BYTES: usize = 512 << 10;
 /// An attempt is abandoned, with an unknown outcome, after this time. It may wait behind another slow commit.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(10);
@@ -54,7 +56,7 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
     let mut waiting: VecDeque<QueuedProposal> = VecDeque::new();
     let mut leadership = inner.leadership.clone();
     let mut forwarding = Forwarding::default();
-    let mut previous_batch = Instant::now();
+    let mut linger = Linger::new();
     loop {
         if waiting.is_empty() {
             match incoming.recv().await {
@@ -62,12 +64,8 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 None => return,
             }
         }
-        let has_lingered = linger(&mut waiting, &mut incoming, previous_batch).await;
-        previous_batch = Instant::now();
-        while waiting.len() < QUEUE {
-            let Ok(queued) = incoming.try_recv() else { break };
-            waiting.push_back(queued);
-        }
+        let has_lingered = linger.collect(&mut waiting, &mut incoming).await;
+        receive_queued(&mut waiting, &mut incoming);
         leadership.borrow_and_update();
         let mut batch = take_batch(&mut waiting, has_lingered);
         if !inner.is_leader() {
@@ -79,7 +77,11 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
             continue;
         }
         match attempt(&inner, &mut forwarding, &batch).await {
-            Outcome::Applied(responses) => respond(batch, responses),
+            Outcome::Applied(responses) => {
+                receive_queued(&mut waiting, &mut incoming);
+                linger.note_applied(&batch, &waiting);
+                respond(batch, responses);
+            }
             Outcome::Unknown(why) => {
                 for queued in batch {
                     let _ = queued.reply.send(Outcome::Unknown(why.clone()));
@@ -96,6 +98,14 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 }
             }
         }
+    }
+}
+
+/// Moves the proposals that have arrived to `waiting`, as far as it has room.
+fn receive_queued(waiting: &mut VecDeque<QueuedProposal>, incoming: &mut mpsc::Receiver<QueuedProposal>) {
+    while waiting.len() < QUEUE {
+        let Ok(queued) = incoming.try_recv() else { break };
+        waiting.push_back(queued);
     }
 }
 
@@ -124,23 +134,6 @@ fn put_back(batch: Vec<QueuedProposal>, waiting: &mut VecDeque<QueuedProposal>) 
     }
 }
 
-/// Collects further proposals in order until one is due or a batch is full. Returns whether it has waited.
-async fn linger(
-    waiting: &mut VecDeque<QueuedProposal>,
-    incoming: &mut mpsc::Receiver<QueuedProposal>,
-    previous_batch: Instant,
-) -> bool {
-    let mut due = waiting.iter().map(|queued| queued.due(previous_batch)).min().unwrap_or(previous_batch);
-    let mut has_waited = false;
-    while Instant::now() < due && waiting.len() < BATCH_COMMANDS as usize {
-        has_waited = true;
-        let Ok(Some(queued)) = tokio::time::timeout_at(due, incoming.recv()).await else { break };
-        due = due.min(queued.due(previous_batch));
-        waiting.push_back(queued);
-    }
-    has_waited
-}
-
 fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
     for queued in queued {
         let _ = queued.reply.send(Outcome::NotProposed(why.to_owned()));
@@ -148,7 +141,7 @@ fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
 }
 
 /// Takes the next proposals within the limits, but at least one. Drops those that are no longer awaited, unless
-/// the batch has lingered: a client may disconnect right after it has sent its last commit.
+/// they have lingered: a client may disconnect right after it has sent its last commit.
 fn take_batch(waiting: &mut VecDeque<QueuedProposal>, has_lingered: bool) -> Vec<QueuedProposal> {
     let now = Instant::now();
     let mut batch: Vec<QueuedProposal> = Vec::new();
@@ -160,7 +153,8 @@ fn take_batch(waiting: &mut VecDeque<QueuedProposal>, has_lingered: bool) -> Vec
             break;
         }
         let next = waiting.pop_front().expect("just seen");
-        if next.deadline <= now || (next.reply.is_closed() && !has_lingered) {
+        let outlives_caller = has_lingered && next.linger().is_some();
+        if next.deadline <= now || (next.reply.is_closed() && !outlives_caller) {
             if next.state.cancel() {
                 let _ = next.reply.send(Outcome::NotProposed("the deadline passed".to_owned()));
             }

@@ -1,6 +1,6 @@
 //! Which nodes and tasks learn of an entry at once, and which do without a message or a wake-up.
 
-use crate::common::{Cluster, PATIENCE, UNKNOWN_CALL, brokers};
+use crate::common::{Cluster, PATIENCE, ROUND_TRIP, UNKNOWN_CALL, brokers};
 use futures::future::join_all;
 use std::time::Duration;
 use strandline_metadata::{Command, Response};
@@ -120,6 +120,55 @@ fn lingering_proposals_share_an_entry_but_wait_neither_on_a_quiet_node_nor_befor
     ] {
         let (entries, taken) = propose(lingers);
         assert!(entries == 1 && time.contains(&taken), "{lingers:?}: {entries} entries in {taken:?}");
+    }
+}
+
+/// Lets a client on each of these nodes commit `times` in a row, one more client every millisecond.
+fn commit_in_loops(cluster: &Cluster, nodes: impl Iterator<Item = u64>, times: u64) {
+    let clients = nodes.zip(0..).map(|(id, number)| async move {
+        tokio::time::sleep(Duration::from_millis(number)).await;
+        for _ in 0..times {
+            cluster.handle(id).propose_lingering(commit(), PATIENCE, Duration::ZERO).await.unwrap();
+        }
+    });
+    block_on(join_all(clients));
+}
+
+#[test]
+fn many_clients_that_commit_in_loops_come_to_share_each_entry() {
+    const COMMITS: u64 = 200;
+    ROUND_TRIP.set(Some(Duration::from_millis(4)));
+    let cluster = Cluster::simulated(3, |_| {});
+    let leader = cluster.handle(cluster.leader());
+    let index = leader.image().index;
+    commit_in_loops(&cluster, (1..=3).cycle().take(30), COMMITS);
+    let entries = leader.image().index - index;
+    assert!(entries < COMMITS * 5 / 4, "{entries} entries");
+}
+
+#[test]
+fn a_commit_waits_only_for_the_callers_of_a_large_batch_and_no_longer_than_that_took() {
+    const ROUND: Duration = Duration::from_millis(14);
+    ROUND_TRIP.set(Some(ROUND));
+    let cluster = Cluster::simulated(3, rare_heartbeats);
+    let node = cluster.handle(cluster.leader());
+    // The time of one proposal that follows a batch of so many commits.
+    let time_after = |commits: usize, lingers: bool| {
+        run_for(MOMENT);
+        block_on(async {
+            join_all((0..commits).map(|_| node.propose_lingering(commit(), PATIENCE, Duration::ZERO))).await;
+            let began = tokio::time::Instant::now();
+            if lingers {
+                node.propose_lingering(commit(), PATIENCE, Duration::ZERO).await.unwrap();
+            } else {
+                node.propose(commit(), PATIENCE).await.unwrap();
+            }
+            began.elapsed()
+        })
+    };
+    for (commits, lingers, rounds) in [(4, true, 1), (50, false, 1), (50, true, 2)] {
+        let taken = time_after(commits, lingers);
+        assert_eq!(taken.as_millis() / ROUND.as_millis(), rounds, "after {commits} commits: {taken:?}");
     }
 }
 

@@ -462,8 +462,9 @@ node_config! {
         /// Time for which a new group waits for members before it assigns partitions. A member that joins
         /// meanwhile extends it, up to the rebalance timeout.
         group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000] same_everywhere;
-        /// Longest wait of a member's commit for others that share its disk sync. It counts from the node's
-        /// previous metadata write, and is at most 2 % of the time since the group's previous commit.
+        /// Wait of a member's commit for others that share its disk sync. It counts from the node's previous
+        /// metadata write, and is at most 2 % of the time since the group's previous commit. While a node has 8 or
+        /// more commits in progress, they may wait as long as its previous write took, up to 20 ms, even if this is 0.
         group_commit_linger: Duration = ms(0), "group.commit.linger.ms", "20" [0, 1000];
         /// Maximum members per group.
         group_max_size: usize = 1000, "group.max.size", "1000" [1, 100_000] same_everywhere;

@@ -110,7 +110,7 @@ impl Groups {
         if offsets.is_empty() {
             return Ok(());
         }
-        // A tool that commits for many groups in turn is no member of them, and would wait each time.
+        // A tool that commits for many groups in turn is no member of them, and would linger each time.
         let pause_ms = if member.is_some() { pause_ms } else { 0 };
         let order = self.order_of(member.as_ref(), sequence);
         let mut command = Command::CommitOffsets { group: group.into(), member, offsets };

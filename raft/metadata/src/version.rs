@@ -177,7 +177,7 @@ pub const BALANCING_SINCE: MetadataVersion = MetadataVersion::V14;
 pub const BROKER_STATES_SINCE: MetadataVersion = MetadataVersion::V15;
 /// A topic stores a number as it was declared, also beyond the limits within which it takes effect.
 pub const DECLARED_NUMBERS_SINCE: MetadataVersion = MetadataVersion::V15;
-/// With `flush=ack`, only the leader ends the record of a partition's former members.
+/// With `flush=ack`, a partition's former members stay on record beside an ISR that looks sufficient.
 pub const KEPT_FORMER_MEMBERS_SINCE: MetadataVersion = MetadataVersion::V15;
 /// The sessions of single sign-on.
 pub const SESSIONS_SINCE: MetadataVersion = MetadataVersion::V15;

@@ -121,8 +121,8 @@ fn record_new_replicas(image: &mut Image, tp: TopicPartition, next: &Partition) 
 /// Records replicas that leave the ISR and the ELR while the high watermark cannot move: until it can, they may hold
 /// records that no other replica has.
 ///
-/// From metadata version 15 on, where candidates are kept, only the leader's AlterPartition ends the record. The members of
-/// an ISR that looks sufficient may have crashed too, and the election then needs the former members as witnesses.
+/// From metadata version 15 on, where candidates are kept, a sufficient ISR ends the record only in the leader's
+/// AlterPartition. Its members may have crashed too, and the election then needs the former members as witnesses.
 fn record_former_members(image: &mut Image, tp: TopicPartition, next: &Partition) {
     let settings = settings(image, tp, next);
     let is_kept = image.metadata_version >= KEPT_FORMER_MEMBERS_SINCE && keeps_candidates(image, &settings);

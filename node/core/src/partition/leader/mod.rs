@@ -116,7 +116,8 @@ pub struct Leader {
     isr: Isr,
     /// Whether the ELR has members, under the partition epoch of `isr`.
     has_elr: bool,
-    /// Whether former members are on record, under the same partition epoch.
+    /// Whether former members are on record, under the same partition epoch. It may be false beside an ISR that is too
+    /// small, which holds the high watermark anyway: a lower minimum comes with a higher partition epoch.
     has_former_members: bool,
     /// Followers outside the ISR for which the high watermark waits, and until when.
     joining: BTreeMap<BrokerId, u64>,
