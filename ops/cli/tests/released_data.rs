@@ -118,7 +118,7 @@ fn data_of_earlier_releases_opens_completely() {
         assert!(!warnings.contains("as-sent"), "{warnings}");
         dev.wait_in_sync();
         assert_eq!(responses(&dev), expected, "{release}");
-        if release.ends_with("bbe54b1") {
+        if ["bbe54b1", "e06956c7"].iter().any(|late| release.ends_with(late)) {
             assert!(!warnings.contains("compression.type"), "this release applies it already: {warnings}");
             check_schema_and_queue(&dev);
         }
