@@ -154,11 +154,18 @@ fn cause_at_deadline(error: Error, previous: Option<Error>) -> Error {
     }
 }
 
+/// The broker that a group's calls go to.
+pub(crate) struct KnownCoordinator {
+    address: Arc<str>,
+    /// The broker whose refusal has named it.
+    referred_by: Option<Arc<str>>,
+}
+
 impl Inner {
     pub(crate) fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<Arc<str>>> {
         Box::pin(async move {
-            if let Some(address) = self.coordinators.lock().get(group) {
-                return Ok(address.clone());
+            if let Some(known) = self.coordinators.lock().get(group) {
+                return Ok(known.address.clone());
             }
             let mut last = Error::connection("no broker is known");
             for address in self.candidates() {
@@ -169,7 +176,7 @@ impl Inner {
                 match found {
                     Ok(response) if !response.endpoint.is_empty() => {
                         let endpoint: Arc<str> = response.endpoint.as_str().into();
-                        self.remember_coordinator(group, endpoint.clone());
+                        self.remember_coordinator(group, endpoint.clone(), None);
                         return Ok(endpoint);
                     }
                     Ok(_) => {
@@ -195,24 +202,29 @@ impl Inner {
         })
     }
 
-    fn remember_coordinator(&self, group: &str, endpoint: Arc<str>) {
+    fn remember_coordinator(&self, group: &str, address: Arc<str>, referred_by: Option<Arc<str>>) {
         let mut coordinators = self.coordinators.lock();
         if coordinators.len() >= COORDINATORS_MAX {
             // A group that is still in use is looked up again.
             coordinators.clear();
         }
-        coordinators.insert(group.to_owned(), endpoint);
+        coordinators.insert(group.to_owned(), KnownCoordinator { address, referred_by });
     }
 
     /// Forgets the coordinator after it refused a call or could not be reached. A refusal may name the next
-    /// one.
+    /// one. Two brokers that are cut off name each other, so a referral back leads to a new lookup.
     pub(crate) fn coordinator_failed(&self, group: &str, error: &Error) {
         let next = error.leader().and_then(|hint| {
             hint.endpoint.as_deref().map(Arc::from).or_else(|| self.broker_address(hint.id))
         });
-        match next {
-            Some(endpoint) => self.remember_coordinator(group, endpoint),
-            None => drop(self.coordinators.lock().remove(group)),
+        let failed = self.coordinators.lock().remove(group);
+        let Some(next) = next else { return };
+        match failed {
+            None => self.remember_coordinator(group, next, None),
+            // Another call has had the same refusal.
+            Some(known) if known.address == next => self.remember_coordinator(group, next, known.referred_by),
+            Some(failed) if failed.referred_by.as_ref() == Some(&next) => {}
+            Some(failed) => self.remember_coordinator(group, next, Some(failed.address)),
         }
     }
 
@@ -451,10 +463,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn two_brokers_that_name_each_other_as_coordinator_lead_to_a_new_lookup() {
+        let client = crate::Client::builder().bootstrap("broker-1:7070").build().unwrap();
+        let after_referral_to = |id: u64| {
+            let refusal = v1::Error {
+                code: ErrorCode::NotCoordinator.into(),
+                leader_id: Some(id),
+                leader_endpoint: format!("broker-{id}:7070"),
+                ..v1::Error::default()
+            };
+            client.inner.coordinator_failed("g", &Error::from_wire(Some(&refusal)).unwrap());
+            client.inner.coordinators.lock().get("g").map(|known| known.address.to_string())
+        };
+        client.inner.remember_coordinator("g", "broker-1:7070".into(), None);
+        assert_eq!(after_referral_to(5).as_deref(), Some("broker-5:7070"));
+        assert_eq!(after_referral_to(5).as_deref(), Some("broker-5:7070"), "a second call was under way");
+        assert_eq!(after_referral_to(1), None);
+    }
+
+    #[tokio::test]
     async fn the_number_of_remembered_coordinators_is_bounded() {
         let client = crate::Client::builder().bootstrap("broker-1:7070").build().unwrap();
         for group in 0..=COORDINATORS_MAX {
-            client.inner.remember_coordinator(&group.to_string(), "broker-1:7070".into());
+            client.inner.remember_coordinator(&group.to_string(), "broker-1:7070".into(), None);
         }
         let known = client.inner.coordinators.lock();
         assert!(known.len() <= COORDINATORS_MAX && known.contains_key(&COORDINATORS_MAX.to_string()));

@@ -2,6 +2,7 @@
 //! numbers.
 
 use crate::backoff::{Backoff, BackoffPolicy, fork};
+use crate::call::KnownCoordinator;
 use crate::connection::{Connection, Pool, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::gateway::OnBehalfOf;
@@ -69,7 +70,7 @@ pub(crate) struct State {
     refreshes: Mutex<Refreshes>,
     rng: Mutex<StdRng>,
     forks: AtomicU64,
-    pub(crate) coordinators: Mutex<BTreeMap<String, Arc<str>>>,
+    pub(crate) coordinators: Mutex<BTreeMap<String, KnownCoordinator>>,
     /// Number of commits so far. Copies for other runtimes share it, because they commit for the same members.
     commits: Arc<AtomicU64>,
     pub(crate) health: Health,
