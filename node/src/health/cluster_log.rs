@@ -96,8 +96,7 @@ fn nodes(own: BrokerId, before: &Image, image: &Image, delta: &Delta) -> Vec<Lin
                             line += &format!("; others lead {} in its place", count(moved, "partition"));
                         }
                         if none > 0 {
-                            line +=
-                                &format!("; {} without a leader until it is back", count(none, "partition"));
+                            line += &format!("; {} without a leader", count(none, "partition"));
                         }
                         // A node that stops leaves the service on purpose.
                         lines.push((id != own, line));
