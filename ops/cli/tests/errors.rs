@@ -402,19 +402,21 @@ async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
     let more = numbers(100..5000);
     cli.produce_ok(&["retained", "--batch-bytes", "1KiB"], &more);
     lines += &more;
-    let mut first = 0;
-    wait_for("retention to remove the oldest records", || {
+    let log_start = || {
         let topic = cli.json(&["topic", "describe", "retained"]);
-        first = topic["partitions"][0]["log_start_offset"].as_i64().unwrap();
-        first > 4000
+        topic["partitions"][0]["log_start_offset"].as_i64().unwrap()
+    };
+    wait_for("retention to remove the oldest records", || log_start() > 4000);
+    let gone = &["offset 5 of retained-0", "the log starts at 4", "and ends before 5000"];
+    cli.refuses(&from("retained", "5"), "", 3, gone);
+    // Retention may still remove further segments.
+    let mut first = 0;
+    let mut rest = String::new();
+    wait_for("a read during which retention removes nothing", || {
+        first = log_start();
+        rest = cli.read("retained");
+        log_start() == first
     });
-    cli.refuses(
-        &from("retained", "5"),
-        "",
-        3,
-        &["offset 5 of retained-0", &format!("the log starts at {first} and ends before 5000")],
-    );
-    let rest = cli.read("retained");
     assert_eq!(rest.lines().next(), Some(&*format!("line {first}")));
     assert!(lines.ends_with(&rest));
 }

@@ -61,7 +61,14 @@ impl Deployment {
     }
 
     fn responses(&self) -> BTreeMap<&'static str, Value> {
-        QUERIES.map(|(path, part)| (path, self.get(path).pointer(part).unwrap().clone())).into()
+        let mut responses = BTreeMap::<_, Value>::new();
+        // The list leaves these marks out if it cannot read them within half a second.
+        wait_for("the marks of resubmitted events", || {
+            responses =
+                QUERIES.map(|(path, part)| (path, self.get(path).pointer(part).unwrap().clone())).into();
+            responses["/api/events"].to_string().contains(r#""resubmitted":true"#)
+        });
+        responses
     }
 
     #[track_caller]

@@ -3,6 +3,7 @@
 use super::{Company, refused};
 use crate::common::GUARD;
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::join_all;
 use http_body_util::{BodyExt, Full, StreamBody};
 use strandline_client::SignOnAttempt;
@@ -66,12 +67,14 @@ async fn a_call_that_sends_no_request_is_ended() {
 #[tokio::test]
 async fn made_up_codes_do_not_make_the_node_read_the_systems_certificates() {
     const CODES: u64 = 200;
-    let company = Company::start(&[]).await;
+    let company = Company::start(&["--scrub-bytes-per-second=0"]).await;
     company.session().await;
     let attempt = SignOnAttempt::new().unwrap();
     let before = bytes_read(company.cluster.node.pid());
-    for outcome in join_all((0..CODES).map(|_| company.nobody.finish_login(&attempt, "made-up", None))).await
-    {
+    // Few at once, so that none waits for its turn beyond the SDK's timeout.
+    let logins =
+        futures::stream::iter(0..CODES).map(|_| company.nobody.finish_login(&attempt, "made-up", None));
+    for outcome in logins.buffer_unordered(8).collect::<Vec<_>>().await {
         refused(outcome);
     }
     // The certificates have more than 100 KiB. The check of the provider reads them twice a minute.
