@@ -407,16 +407,20 @@ async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
         topic["partitions"][0]["log_start_offset"].as_i64().unwrap()
     };
     wait_for("retention to remove the oldest records", || log_start() > 4000);
-    let gone = &["offset 5 of retained-0", "the log starts at 4", "and ends before 5000"];
-    cli.refuses(&from("retained", "5"), "", 3, gone);
     // Retention may still remove further segments.
     let mut first = 0;
+    let mut refusal = (0, String::new());
     let mut rest = String::new();
-    wait_for("a read during which retention removes nothing", || {
+    wait_for("reads during which retention removes nothing", || {
         first = log_start();
+        refusal = cli.fails(&from("retained", "5"), "");
         rest = cli.read("retained");
         log_start() == first
     });
+    let (code, message) = refusal;
+    assert_eq!(code, 3, "{message}");
+    assert!(message.contains("offset 5 of retained-0"), "{message}");
+    assert!(message.contains(&format!("the log starts at {first} and ends before 5000")), "{message}");
     assert_eq!(rest.lines().next(), Some(&*format!("line {first}")));
     assert!(lines.ends_with(&rest));
 }
