@@ -67,8 +67,10 @@ fn accept_loss(cli: &Cli, text: &str, topic: &str) {
     let command = recommended(text, &format!("elect-leader {topic}"));
     let preview = cli.run(&command);
     assert_says(&String::from_utf8_lossy(&preview.stdout), &["would begin again, empty", "All records"]);
-    assert_says(&String::from_utf8_lossy(&preview.stderr), &["repeat the command with --yes"]);
-    assert_says(&cli.ok(&[&command[..], &["--yes"]].concat()), &["1 partition is led again"]);
+    assert_says(&String::from_utf8_lossy(&preview.stderr), &["repeat the command with --empty --yes"]);
+    // A script for 0.4.0 never gave up a whole partition, and must not begin to.
+    cli.refuses(&[&command[..], &["--yes"]].concat(), "", 4, &["is alive", "--empty"]);
+    assert_says(&cli.ok(&[&command[..], &["--empty", "--yes"]].concat()), &["1 partition is led again"]);
 }
 
 #[test]

@@ -254,7 +254,7 @@ fn a_partition_whose_records_are_away_is_led_again_after_the_loss_is_accepted() 
     cluster.kill(3);
     let command = recommended(&cluster.shortfall("records-away"), "--unclean");
     assert_eq!(recommended(&cluster.cure("partitions-without-leader", "--unclean"), "--unclean"), command);
-    cluster.ok(&format!("{command} --yes"));
+    cluster.ok(&format!("{command} --empty --yes"));
     cluster.cli.produce_ok(&["t"], "written\n");
     wait_for("the finding to end", || cluster.finding("partitions-without-leader").is_none());
 }

@@ -14,8 +14,8 @@ use strandline_client::{Admin, ErrorCode, PartitionDescription, TopicPartition, 
 /// Without options, the preferred replicas lead again. `--unclean` is for partitions without a leader whose
 /// in-sync replicas are lost: it shows what each living replica has, and elects only with `--yes`.
 ///
-/// A partition of which no replica is running then begins again, empty, on another node. All its records are lost, except
-/// those in the bucket of a tiered topic, and groups continue with its first new record.
+/// With `--empty`, a partition of which no replica is running begins again, empty, on another node. All its records are
+/// lost, except those in the bucket of a tiered topic, and groups continue with its first new record.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,9 +34,12 @@ pub struct ElectArgs {
     /// Node that is to lead; the preferred replica if not given
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     to: Option<u64>,
-    /// Elect a replica that may lack acknowledged records, or an empty one, where no other is left
+    /// Elect a replica that may lack acknowledged records, where no other is left
     #[arg(long)]
     unclean: bool,
+    /// Also give up all records of a partition of which no replica is running
+    #[arg(long, requires = "unclean")]
+    empty: bool,
     /// Accept the loss that --unclean has shown
     #[arg(long, requires = "unclean")]
     yes: bool,
@@ -156,25 +159,26 @@ async fn unclean(
         });
     }
     if args.yes {
-        return elect_unclean(args.to, choices, admin, out).await;
+        return elect_unclean(args, choices, admin, out).await;
     }
     let document: Vec<Value> = choices
         .iter()
         .flat_map(|(partition, found)| found.iter().map(move |choice| choice_document(partition, choice)))
         .collect();
     let emptied = partitions_document(&without_replica(&choices));
+    let flags = if emptied.is_empty() { "--yes" } else { "--empty --yes" };
     out.show(&json!({ "elected": [], "choices": document, "emptied": emptied }), || page(&choices))?;
     match args.dry_run {
         true => Ok(()),
-        false => Err(Failure::usage("an unclean election gives up records; nothing was elected").hint(
+        false => Err(Failure::usage("an unclean election gives up records; nothing was elected").hint(format_args!(
             "first try to start a node that the ISR or the ELR names (`strandline topic describe TOPIC`); to accept the \
-             loss, repeat the command with --yes",
-        )),
+             loss, repeat the command with {flags}",
+        ))),
     }
 }
 
 async fn elect_unclean(
-    to: Option<u64>,
+    args: &ElectArgs,
     choices: Vec<(TopicPartition, Vec<UncleanChoice>)>,
     admin: &Admin,
     out: Output,
@@ -183,7 +187,12 @@ async fn elect_unclean(
     let mut elected = Vec::new();
     let mut refused = Vec::new();
     for (partition, found) in choices {
-        match elect_one(&partition, &found, to, admin).await {
+        let done = if found.is_empty() && args.empty {
+            elect_empty(&partition, args.to, admin).await
+        } else {
+            elect_one(&partition, &found, args.to, admin).await
+        };
+        match done {
             Ok(()) => elected.push(partition),
             Err(failure) => refused.push((partition, failure)),
         }
@@ -207,7 +216,18 @@ async fn elect_unclean(
     if refused.is_empty() { Ok(()) } else { Err(summary_of(refused, !elected.is_empty())) }
 }
 
-/// Elects one of the replicas that were `found`, or an empty one if there is none.
+/// Lets a partition without a running replica begin again.
+async fn elect_empty(partition: &TopicPartition, to: Option<u64>, admin: &Admin) -> Result<(), Failure> {
+    match admin.elect_empty(partition, to).await {
+        // Older nodes take the request for an ordinary unclean election.
+        Err(error) if error.code() == Some(ErrorCode::LeaderNotAvailable) => Err(Failure::from(error).hint(
+            "only nodes newer than 0.4.0 can begin a partition again; upgrade them, or start a replica",
+        )),
+        elected => Ok(elected?),
+    }
+}
+
+/// Elects one of the replicas that were `found`.
 async fn elect_one(
     partition: &TopicPartition,
     found: &[UncleanChoice],
@@ -215,12 +235,12 @@ async fn elect_one(
     admin: &Admin,
 ) -> Result<(), Failure> {
     if found.is_empty() {
-        return match admin.elect_empty(partition, to).await {
-            // Older nodes take the request for an ordinary unclean election.
-            Err(error) if error.code() == Some(ErrorCode::LeaderNotAvailable) => Err(Failure::from(error)
-                .hint("only nodes newer than 0.4.0 can begin a partition again; upgrade them, or start a replica")),
-            elected => Ok(elected?),
-        };
+        let failure = Failure::new(Exit::Unreachable, format_args!("no replica of {partition} is alive"));
+        return Err(failure.hint(format_args!(
+            "start a node that `strandline topic describe {}` names; if all are lost for good, --empty gives up all \
+             records of the partition",
+            partition.topic
+        )));
     }
     if let Some(to) = to.filter(|to| found.iter().all(|choice| choice.node_id != *to)) {
         let failure =
@@ -286,7 +306,7 @@ fn page(choices: &[(TopicPartition, Vec<UncleanChoice>)]) -> String {
     }
     if !emptied.is_empty() {
         page += &format!(
-            "\n{} would begin again, empty: {}. All records would be lost, except those in the bucket of a tiered topic. \
+            "\nWith --empty, {} would begin again, empty: {}. All records would be lost, except those in the bucket of a tiered topic. \
              A mirror of this cluster would cut its copy too.",
             count(emptied.len(), "partition"),
             names(&emptied)
