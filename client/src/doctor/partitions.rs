@@ -111,7 +111,7 @@ pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec
             ),
             format!(
                 "Start {}. If that is impossible, `strandline topic elect-leader TOPIC --unclean` shows which records \
-                 would be lost, and gives them up with --yes",
+                 would be lost, and how to give them up",
                 match able.is_empty() {
                     true => "the nodes that hold the replicas".to_owned(),
                     false => nodes(&able),

@@ -61,7 +61,7 @@ fn explain(shortfall: &v1::Shortfall) -> (String, String) {
             ),
             format!(
                 "Start {named}. If that is impossible, `strandline topic elect-leader TOPIC --unclean` shows which \
-                 records would be lost, and gives them up with --yes"
+                 records would be lost, and how to give them up"
             ),
         ),
         "mass-failure" => (
