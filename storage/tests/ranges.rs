@@ -167,6 +167,38 @@ fn replicas_that_are_damaged_in_different_batches_repair_each_other() {
 }
 
 #[test]
+fn a_batch_that_no_replica_has_costs_no_intact_batch_behind_a_repaired_one() {
+    let node = Node::open(&SimDisk::new(1));
+    for id in 0..6 {
+        append(&node, 0, id, 1);
+    }
+    let (disk, whole) = stopped(node);
+    remove_all(&disk, ".index");
+    let (path, second) = position_of(&disk, 1);
+    // The header of batch 1 is destroyed here, so the range extends to the end. Only this replica has batch 3.
+    for (source_lacks, lost) in [(&[0, 3][..], (0, 1)), (&[0, 1, 3], (0, 2))] {
+        let damaged = disk.fork(2);
+        flip(&damaged, 0);
+        flip(&damaged, 1);
+        damaged.flip_bit(&path, second.start + 3, 6).unwrap();
+        let node = Node::open(&damaged);
+        assert_eq!(find_damage(&node.log(0)), [(0, 6)]);
+        let source_disk = disk.fork(3);
+        for offset in source_lacks {
+            flip(&source_disk, *offset);
+        }
+        let source = Node::open(&source_disk);
+        find_damage(&source.log(0));
+
+        repair_from_source(&node.log(0), &source.log(0), false).unwrap();
+
+        assert_eq!(ranges(&node.log(0)), [lost]);
+        repair_from_source(&node.log(0), &whole.log(0), false).unwrap();
+        assert_eq!(readable(&node.log(0)), readable(&whole.log(0)));
+    }
+}
+
+#[test]
 fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
     let (disk, _) = written();
     flip(&disk, 10);

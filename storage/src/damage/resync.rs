@@ -13,8 +13,8 @@
 //!
 //! A wrong base offset counts as a destroyed header if the batch before it has a wrong length, magic byte or count of
 //! offsets, or if both batches together exceed `max.message.bytes`. So does the third in a row, and one whose batch
-//! fails its checksum. A damaged range may thus include intact batches. A repair of its first batch shows where the
-//! next one begins, and gets them back.
+//! fails its checksum. A damaged range may thus include intact batches. A repair of the batch with the destroyed header
+//! shows where the next one begins, and gets them back.
 
 use super::{Boundary, DamagedRange, LogSnapshot};
 use crate::disk::{BLOCK, DiskFile, is_device_error};
@@ -68,6 +68,13 @@ pub(super) fn read_remains(file: &dyn DiskFile, position: u64, len: u64) -> io::
 /// or all bytes after it.
 pub(super) fn is_same_batch(remains: &[u8], batch: &[u8]) -> bool {
     remains[..CHECKED_FROM] == batch[..CHECKED_FROM] || remains[CHECKED_FROM..] == batch[CHECKED_FROM..]
+}
+
+/// Parses the header at the start of `bytes` as if it had this base offset.
+pub(super) fn header_with_base(bytes: &[u8], base: Offset) -> Option<BatchHeader> {
+    let mut header: [u8; HEADER_BYTES] = *bytes.first_chunk()?;
+    header[..LENGTH_AT].copy_from_slice(&base.get().to_be_bytes());
+    BatchHeader::parse(&header).ok()
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
@@ -165,9 +172,7 @@ impl BoundarySearch<'_> {
     /// Follows the headers from position `at`, where offset `next` should begin, to the first base offset that agrees.
     fn end_of_wrong_base_offsets(&self, bytes: &[u8], mut at: usize, mut next: Offset) -> Option<Boundary> {
         for _ in 0..WRONG_BASES_MAX {
-            let mut header: [u8; HEADER_BYTES] = *bytes.get(at..)?.first_chunk()?;
-            header[..LENGTH_AT].copy_from_slice(&next.get().to_be_bytes());
-            let header = BatchHeader::parse(&header).ok()?;
+            let header = header_with_base(bytes.get(at..)?, next)?;
             let batch = bytes.get(at..at + header.size_in_bytes())?;
             if crc32c(&batch[CHECKED_FROM..]).to_be_bytes() != batch[CRC_AT..CHECKED_FROM] {
                 return None;

@@ -376,11 +376,17 @@ impl Rewrite {
     /// Writes the patches of a damaged range, and the old bytes between them. A patch is assumed to have the size of
     /// the batches that it replaces, so it shows where the next batch begins in the old file.
     fn fill(&self, output: &mut Output, old: &Segment, range: DamagedRange) -> Result<(), RepairError> {
+        let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
         let mut position = range.from.position;
         for patch in self.patches_of(&range) {
-            let is_last = patch.to.offset == range.to.offset;
-            let end =
-                if is_last { range.to.position.saturating_sub(patch.bytes()) } else { range.to.position };
+            let start = if patch.to.offset == range.to.offset {
+                Some(range.to.position.saturating_sub(patch.bytes()))
+            } else {
+                let gap = Boundary { offset: output.end().offset, position };
+                walk.follow_headers(gap, patch.from.offset)?.filter(|start| *start < range.to.position)
+            };
+            // If the place of the patch is unknown, the gap before it gets all remaining bytes.
+            let end = start.unwrap_or(range.to.position);
             self.salvage(
                 output,
                 old,
@@ -389,8 +395,7 @@ impl Rewrite {
                 Boundary { offset: patch.from.offset, position: end },
             )?;
             self.copy_patch(output, patch)?;
-            // After a gap the position in the old file is unknown, and all remaining bytes were copied into the gap.
-            position = if patch.from.offset == range.from.offset { position + patch.bytes() } else { end };
+            position = start.map_or(end, |start| start + patch.bytes());
         }
         self.salvage(output, old, range, position, range.to)
     }

@@ -1,6 +1,6 @@
 //! Reads a segment batch by batch, skipping known damaged ranges and measuring new ones. Takes no lock.
 
-use super::resync::BoundarySearch;
+use super::resync::{BoundarySearch, header_with_base, read_remains};
 use super::{Boundary, Damage, DamagedRange};
 use crate::disk::{DiskFile, is_device_error};
 use crate::epochs::EpochCache;
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use strandline_record::{BatchHeader, Offset, TopicPartition};
+use strandline_record::{BatchHeader, HEADER_BYTES, Offset, TopicPartition};
 
 /// Intact bytes that are read after a suspect batch. A read may report damage a batch too early.
 const EXAMINED_BYTES: u64 = 1 << 20;
@@ -307,6 +307,23 @@ impl SegmentWalk<'_> {
         assert!(range.to.leads_to(limit), "a new damaged range ends before the next known one");
         self.snapshot.found.borrow_mut().add(range);
         Ok(range)
+    }
+
+    /// Returns the position at which the lengths and counts in the headers from `at` on reach `offset`. These headers
+    /// may be damaged, so it proves nothing until an intact batch is found where it leads.
+    pub(super) fn follow_headers(
+        &self,
+        mut at: Boundary,
+        offset: Offset,
+    ) -> Result<Option<u64>, StorageFault> {
+        while at.offset < offset {
+            let Some(file) = self.file(at.offset)? else { return Ok(None) };
+            let read = read_remains(file, at.position, HEADER_BYTES as u64);
+            let Some(bytes) = self.unless_damaged(read, at.offset)? else { return Ok(None) };
+            let Some(header) = header_with_base(&bytes, at.offset) else { return Ok(None) };
+            at = at.after(&header);
+        }
+        Ok((at.offset == offset).then_some(at.position))
     }
 
     /// Reads a known damaged range again, and returns the parts of it that are still damaged.
