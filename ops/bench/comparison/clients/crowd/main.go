@@ -127,8 +127,21 @@ func createTopics(brokers kgo.Opt, names []string) error {
 		if err != nil {
 			return fmt.Errorf("creating topics from %s on: %w", portion[0], err)
 		}
+		awaitLeaders(admin, portion)
 	}
 	return nil
+}
+
+// awaitLeaders returns when each partition of the topics is served. Kafka confirms a topic before its brokers know it, and some
+// consumers that join that early never fetch.
+func awaitLeaders(admin *kadm.Client, topics []string) {
+	for {
+		ends, err := admin.ListEndOffsets(context.Background(), topics...)
+		if err == nil && ends.Error() == nil && len(ends) == len(topics) {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 // primeAll passes one record through every partition. Otherwise a service that rarely sends would still be opening connections,
