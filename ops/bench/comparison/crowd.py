@@ -28,8 +28,7 @@ class Row(NamedTuple):
 SYSTEMS = ("strandline", "before", "kafka")
 # In the order of their measurement.
 ROWS = {"idle": Row(0, 0), "10": Row(10, 500), "100": Row(100, 500), "100-waiting": Row(100, 0), "1000": Row(1000, 500), "1000-waiting": Row(1000, 0)}
-# Kafka needs minutes to create 6 000 partitions on a small machine.
-SET_UP_SECONDS_MAX = 900
+SET_UP_SECONDS_MAX = 300
 # For the records of an earlier row to arrive.
 DRAIN_SECONDS_MAX = 60
 # Idle JVMs are warm when their compilers take less than this, whatever their share.
