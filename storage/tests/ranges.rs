@@ -199,6 +199,33 @@ fn a_batch_that_no_replica_has_costs_no_intact_batch_behind_a_repaired_one() {
 }
 
 #[test]
+fn a_wrong_count_in_front_of_a_repaired_batch_costs_no_intact_batch() {
+    let node = Node::open(&SimDisk::new(1));
+    for id in 0..6 {
+        append(&node, 0, id, 1);
+    }
+    let (disk, _) = stopped(node);
+    remove_all(&disk, ".index");
+    let source_disk = disk.fork(3);
+    for offset in [1, 2, 3, 5] {
+        flip(&source_disk, offset);
+    }
+    let source = Node::open(&source_disk);
+    find_damage(&source.log(0));
+    // With a last offset delta of 2, batch 1 seems to end where batch 4 begins.
+    let (path, second) = position_of(&disk, 1);
+    disk.flip_bit(&path, second.start + 26, 1).unwrap();
+    zero(&disk, &path, 0..61);
+    let node = Node::open(&disk);
+    assert_eq!(find_damage(&node.log(0)), [(0, 6)]);
+
+    repair_from_source(&node.log(0), &source.log(0), false).unwrap();
+
+    let left = ranges(&node.log(0));
+    assert!(!left.iter().any(|(from, to)| (from..to).contains(&&2)), "{left:?}");
+}
+
+#[test]
 fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
     let (disk, _) = written();
     flip(&disk, 10);

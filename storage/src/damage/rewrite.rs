@@ -106,6 +106,7 @@ fn check_room(shared: &StoreState, bytes: u64) -> Result<(), RepairError> {
 pub(super) struct Patch {
     pub from: Boundary,
     pub to: Boundary,
+    last_header: BatchHeader,
 }
 
 impl Patch {
@@ -226,9 +227,10 @@ impl Rewrite {
         spool.write(batch)?;
         match self.patches.last_mut() {
             Some(last) if last.to == from && from.offset != range.from.offset => {
-                last.to = from.after(&header)
+                last.to = from.after(&header);
+                last.last_header = header;
             }
-            _ => self.patches.push(Patch { from, to: from.after(&header) }),
+            _ => self.patches.push(Patch { from, to: from.after(&header), last_header: header }),
         }
         Ok(())
     }
@@ -376,15 +378,10 @@ impl Rewrite {
     /// Writes the patches of a damaged range, and the old bytes between them. A patch is assumed to have the size of
     /// the batches that it replaces, so it shows where the next batch begins in the old file.
     fn fill(&self, output: &mut Output, old: &Segment, range: DamagedRange) -> Result<(), RepairError> {
-        let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
         let mut position = range.from.position;
         for patch in self.patches_of(&range) {
-            let start = if patch.to.offset == range.to.offset {
-                Some(range.to.position.saturating_sub(patch.bytes()))
-            } else {
-                let gap = Boundary { offset: output.end().offset, position };
-                walk.follow_headers(gap, patch.from.offset)?.filter(|start| *start < range.to.position)
-            };
+            let gap = Boundary { offset: output.end().offset, position };
+            let start = self.locate(patch, old, range, gap)?;
             // If the place of the patch is unknown, the gap before it gets all remaining bytes.
             let end = start.unwrap_or(range.to.position);
             self.salvage(
@@ -398,6 +395,32 @@ impl Rewrite {
             position = start.map_or(end, |start| start + patch.bytes());
         }
         self.salvage(output, old, range, position, range.to)
+    }
+
+    /// Returns the position of the batches that a patch replaces in the old file, if it is known. `gap`: the end of the
+    /// previous patch, or the start of the range.
+    fn locate(
+        &self,
+        patch: &Patch,
+        old: &Segment,
+        range: DamagedRange,
+        gap: Boundary,
+    ) -> Result<Option<u64>, RepairError> {
+        if patch.to.offset == range.to.offset {
+            return Ok(Some(range.to.position.saturating_sub(patch.bytes())));
+        }
+        if patch.from.offset == range.from.offset {
+            return Ok(Some(range.from.position));
+        }
+        let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
+        let Some(start) = walk.follow_headers(gap, patch.from.offset)? else { return Ok(None) };
+        let end = start + patch.bytes();
+        if end >= range.to.position {
+            return Ok(None);
+        }
+        // The guess is right if the old file has the patch's last header, with its checksum, in the same place.
+        let last_position = end - patch.last_header.size_in_bytes() as u64;
+        Ok(walk.has_header(&patch.last_header, last_position)?.then_some(start))
     }
 
     /// Reads the batches of a patch back from the spool, and checks them again.

@@ -310,20 +310,31 @@ impl SegmentWalk<'_> {
     }
 
     /// Returns the position at which the lengths and counts in the headers from `at` on reach `offset`. These headers
-    /// may be damaged, so it proves nothing until an intact batch is found where it leads.
+    /// may be damaged, so it is only a guess.
     pub(super) fn follow_headers(
         &self,
         mut at: Boundary,
         offset: Offset,
     ) -> Result<Option<u64>, StorageFault> {
         while at.offset < offset {
-            let Some(file) = self.file(at.offset)? else { return Ok(None) };
-            let read = read_remains(file, at.position, HEADER_BYTES as u64);
-            let Some(bytes) = self.unless_damaged(read, at.offset)? else { return Ok(None) };
+            let bytes = self.header_bytes(at)?;
             let Some(header) = header_with_base(&bytes, at.offset) else { return Ok(None) };
             at = at.after(&header);
         }
         Ok((at.offset == offset).then_some(at.position))
+    }
+
+    /// Whether the file has this header at `position`.
+    pub(super) fn has_header(&self, header: &BatchHeader, position: u64) -> Result<bool, StorageFault> {
+        let bytes = self.header_bytes(Boundary { offset: header.base_offset(), position })?;
+        Ok(BatchHeader::parse(&bytes).is_ok_and(|found| found == *header))
+    }
+
+    /// Reads as many bytes as a header has, or none if they are unreadable.
+    fn header_bytes(&self, at: Boundary) -> Result<Vec<u8>, StorageFault> {
+        let Some(file) = self.file(at.offset)? else { return Ok(Vec::new()) };
+        let read = read_remains(file, at.position, HEADER_BYTES as u64);
+        Ok(self.unless_damaged(read, at.offset)?.unwrap_or_default())
     }
 
     /// Reads a known damaged range again, and returns the parts of it that are still damaged.
