@@ -166,7 +166,7 @@ async fn unclean(
         .flat_map(|(partition, found)| found.iter().map(move |choice| choice_document(partition, choice)))
         .collect();
     let emptied = partitions_document(&without_replica(&choices));
-    let flags = if emptied.is_empty() { "--yes" } else { "--empty --yes" };
+    let flags = if args.empty || emptied.is_empty() { "--yes" } else { "--empty --yes" };
     out.show(&json!({ "elected": [], "choices": document, "emptied": emptied }), || page(&choices))?;
     match args.dry_run {
         true => Ok(()),
@@ -237,8 +237,9 @@ async fn elect_one(
     if found.is_empty() {
         let failure = Failure::new(Exit::Unreachable, format_args!("no replica of {partition} is alive"));
         return Err(failure.hint(format_args!(
-            "start a node that `strandline topic describe {}` names; if all are lost for good, --empty gives up all \
-             records of the partition",
+            "start a node that `strandline topic describe {}` names. If their disks are lost, a backup or the bucket \
+             of a tiered topic may have the records (`strandline cluster restore --help`). Otherwise --empty gives up \
+             all records of the partition",
             partition.topic
         )));
     }
