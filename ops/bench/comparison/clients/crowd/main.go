@@ -34,6 +34,8 @@ const (
 	// Set-up is done in portions, so that a cluster on a small machine does not miss its own heartbeats.
 	topicsPerRequest = 50
 	servicesAtOnce   = 100
+	// For one portion of topics.
+	leadersWaitMax = 2 * time.Minute
 )
 
 var errUsage = errors.New("usage: crowd services BROKERS, or crowd commits|transactions BROKERS TOPIC")
@@ -127,18 +129,26 @@ func createTopics(brokers kgo.Opt, names []string) error {
 		if err != nil {
 			return fmt.Errorf("creating topics from %s on: %w", portion[0], err)
 		}
-		awaitLeaders(admin, portion)
+		if err := awaitLeaders(admin, portion); err != nil {
+			return fmt.Errorf("waiting for the leaders of the topics from %s on: %w", portion[0], err)
+		}
 	}
 	return nil
 }
 
 // awaitLeaders returns when each partition of the topics is served. Kafka confirms a topic before its brokers know it, and some
 // consumers that join that early never fetch.
-func awaitLeaders(admin *kadm.Client, topics []string) {
+func awaitLeaders(admin *kadm.Client, topics []string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), leadersWaitMax)
+	defer cancel()
 	for {
-		ends, err := admin.ListEndOffsets(context.Background(), topics...)
-		if err == nil && ends.Error() == nil && len(ends) == len(topics) {
-			return
+		ends, err := admin.ListEndOffsets(ctx, topics...)
+		err = errors.Join(err, ends.Error())
+		if err == nil && len(ends) == len(topics) {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return errors.Join(ctx.Err(), err)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
