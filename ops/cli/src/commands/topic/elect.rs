@@ -168,13 +168,14 @@ async fn unclean(
     let emptied = partitions_document(&without_replica(&choices));
     let flags = if args.empty || emptied.is_empty() { "--yes" } else { "--empty --yes" };
     out.show(&json!({ "elected": [], "choices": document, "emptied": emptied }), || page(&choices))?;
-    match args.dry_run {
-        true => Ok(()),
-        false => Err(Failure::usage("an unclean election gives up records; nothing was elected").hint(format_args!(
-            "first try to start a node that the ISR or the ELR names (`strandline topic describe TOPIC`); to accept the \
-             loss, repeat the command with {flags}",
-        ))),
+    if args.dry_run {
+        return Ok(());
     }
+    let failure = Failure::usage("an unclean election gives up records; nothing was elected");
+    Err(failure.hint(format_args!(
+        "first try to start a node that the ISR or the ELR names (`strandline topic describe TOPIC`); to accept the \
+         loss, repeat the command with {flags}"
+    )))
 }
 
 async fn elect_unclean(
@@ -307,8 +308,8 @@ fn page(choices: &[(TopicPartition, Vec<UncleanChoice>)]) -> String {
     }
     if !emptied.is_empty() {
         page += &format!(
-            "\nWith --empty, {} would begin again, empty: {}. All records would be lost, except those in the bucket of a tiered topic. \
-             A mirror of this cluster would cut its copy too.",
+            "\nWith --empty, {} would begin again, empty: {}. All records would be lost, except those in the bucket of \
+             a tiered topic. A mirror of this cluster would cut its copy too.",
             count(emptied.len(), "partition"),
             names(&emptied)
         );
