@@ -199,7 +199,7 @@ fn a_batch_that_no_replica_has_costs_no_intact_batch_behind_a_repaired_one() {
 }
 
 #[test]
-fn a_wrong_count_in_front_of_a_repaired_batch_costs_no_intact_batch() {
+fn a_wrong_count_in_front_of_a_repaired_batch_does_not_hide_the_next_batch() {
     let node = Node::open(&SimDisk::new(1));
     for id in 0..6 {
         append(&node, 0, id, 1);
