@@ -24,6 +24,7 @@ mod pinned;
 mod range_repair;
 mod ranges;
 mod ranges_model;
+mod ranges_replicas;
 mod ranges_state;
 mod ranges_transactions;
 mod read_race;

@@ -199,7 +199,7 @@ fn a_batch_that_no_replica_has_costs_no_intact_batch_behind_a_repaired_one() {
 }
 
 #[test]
-fn a_wrong_count_in_front_of_a_repaired_batch_does_not_hide_the_next_batch() {
+fn a_wrong_count_in_front_of_a_repaired_batch_hides_no_intact_batch() {
     let node = Node::open(&SimDisk::new(1));
     for id in 0..6 {
         append(&node, 0, id, 1);
@@ -221,8 +221,7 @@ fn a_wrong_count_in_front_of_a_repaired_batch_does_not_hide_the_next_batch() {
 
     repair_from_source(&node.log(0), &source.log(0), false).unwrap();
 
-    let left = ranges(&node.log(0));
-    assert!(!left.iter().any(|(from, to)| (from..to).contains(&&2)), "{left:?}");
+    assert_eq!(ranges(&node.log(0)), [(1, 2)]);
 }
 
 #[test]

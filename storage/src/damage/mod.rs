@@ -26,6 +26,7 @@
 //!
 //! Retention and truncation remove damaged ranges like records.
 
+mod gaps;
 mod loss;
 mod repair;
 mod resync;
@@ -119,6 +120,11 @@ impl DamagedRange {
 
     fn bytes(&self) -> u64 {
         self.to.position - self.from.position
+    }
+
+    /// Whether this range has a single byte in the place of its own. Those may be in the range before it: see [`gaps`].
+    fn is_placeholder(&self) -> bool {
+        self.bytes() == 1
     }
 
     /// Whether this range ends before `later` begins. Ranges of one segment must have batches between them.

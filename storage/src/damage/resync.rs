@@ -13,8 +13,8 @@
 //!
 //! A wrong base offset counts as a destroyed header if the batch before it has a wrong length, magic byte or count of
 //! offsets, or if both batches together exceed `max.message.bytes`. So does the third in a row, and one whose batch
-//! fails its checksum. A damaged range may thus include intact batches. A repair of its first batch shows where the
-//! next one begins, and gets them back. So does a repair of later batches, if the headers before them lead to them.
+//! fails its checksum. A damaged range may thus include intact batches. A repair of the batch with the destroyed
+//! header shows where the next one begins, and [gets them back](super::gaps).
 
 use super::{Boundary, DamagedRange, LogSnapshot};
 use crate::disk::{BLOCK, DiskFile, is_device_error};

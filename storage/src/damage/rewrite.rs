@@ -4,7 +4,8 @@
 //! durable with the next checkpoint, which also covers every journal entry that names the old file. A crash before that
 //! finds the old segment, and [repairs it from the new file](super::unlisted).
 
-use super::loss::fillers;
+use super::gaps::GapPlaces;
+use super::loss::{fillers, replaces_lost_records};
 use super::resync::read_remains;
 use super::{Boundary, Damage, DamagedRange, LogSnapshot, SegmentPart};
 use crate::checkpoint::orphaned_dir;
@@ -106,7 +107,8 @@ fn check_room(shared: &StoreState, bytes: u64) -> Result<(), RepairError> {
 pub(super) struct Patch {
     pub from: Boundary,
     pub to: Boundary,
-    last_header: BatchHeader,
+    /// Some batch stands for records that were given up.
+    pub has_loss: bool,
 }
 
 impl Patch {
@@ -225,12 +227,13 @@ impl Rewrite {
         };
         let from = Boundary { offset: header.base_offset(), position: spool.segment.bytes };
         spool.write(batch)?;
+        let has_loss = replaces_lost_records(&header);
         match self.patches.last_mut() {
             Some(last) if last.to == from && from.offset != range.from.offset => {
                 last.to = from.after(&header);
-                last.last_header = header;
+                last.has_loss |= has_loss;
             }
-            _ => self.patches.push(Patch { from, to: from.after(&header), last_header: header }),
+            _ => self.patches.push(Patch { from, to: from.after(&header), has_loss }),
         }
         Ok(())
     }
@@ -332,10 +335,11 @@ impl Rewrite {
         let draft = DraftSegment::create(&self.log, *old)?;
         let mut output = Output { draft, index, damage: Damage::default(), first_transactional: None };
         let mut written = Ok(());
+        let places = self.locate_gaps(old)?;
         let walked = self.snapshot.walk(shared, *old).run(Boundary::start_of(old), |part| {
             written = match part {
                 SegmentPart::Batch(header, batch) => self.keep(&mut output, header, batch),
-                SegmentPart::Damaged(range) => self.fill(&mut output, old, range),
+                SegmentPart::Damaged(range) => self.fill(&mut output, old, range, &places),
             };
             if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
@@ -375,52 +379,28 @@ impl Rewrite {
         output.put(batch)
     }
 
-    /// Writes the patches of a damaged range, and the old bytes between them. A patch is assumed to have the size of
-    /// the batches that it replaces, so it shows where the next batch begins in the old file.
-    fn fill(&self, output: &mut Output, old: &Segment, range: DamagedRange) -> Result<(), RepairError> {
-        let mut position = range.from.position;
-        for patch in self.patches_of(&range) {
-            let gap = Boundary { offset: output.end().offset, position };
-            let start = self.locate(patch, old, range, gap)?;
-            // If the place of the patch is unknown, the gap before it gets all remaining bytes.
-            let end = start.unwrap_or(range.to.position);
-            self.salvage(
-                output,
-                old,
-                range,
-                position,
-                Boundary { offset: patch.from.offset, position: end },
-            )?;
-            self.copy_patch(output, patch)?;
-            position = start.map_or(end, |start| start + patch.bytes());
-        }
-        self.salvage(output, old, range, position, range.to)
-    }
-
-    /// Returns the position of the batches that a patch replaces in the old file, if it is known. `gap`: the end of the
-    /// previous patch, or the start of the range.
-    fn locate(
+    /// Writes the patches of a damaged range, and the gaps between them.
+    fn fill(
         &self,
-        patch: &Patch,
+        output: &mut Output,
         old: &Segment,
         range: DamagedRange,
-        gap: Boundary,
-    ) -> Result<Option<u64>, RepairError> {
-        if patch.to.offset == range.to.offset {
-            return Ok(Some(range.to.position.saturating_sub(patch.bytes())));
+        places: &GapPlaces,
+    ) -> Result<(), RepairError> {
+        if !self.snapshot.damage.of(old).iter().any(|known| known.to == range.to) {
+            return self.salvage(output, old, range);
         }
-        if patch.from.offset == range.from.offset {
-            return Ok(Some(range.from.position));
+        let gap_up_to = |output: &Output, end: Offset| {
+            let start = output.end().offset;
+            let bytes = places.get(&start).cloned().unwrap_or_default();
+            let from = Boundary { offset: start, position: bytes.start };
+            DamagedRange { from, to: Boundary { offset: end, position: bytes.end }, ..range }
+        };
+        for patch in self.patches_of(&range) {
+            self.salvage(output, old, gap_up_to(output, patch.from.offset))?;
+            self.copy_patch(output, patch)?;
         }
-        let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
-        let Some(start) = walk.follow_headers(gap, patch.from.offset)? else { return Ok(None) };
-        let end = start + patch.bytes();
-        if end >= range.to.position {
-            return Ok(None);
-        }
-        // The guess is right if the old file has the patch's last header, with its checksum, in the same place.
-        let last_position = end - patch.last_header.size_in_bytes() as u64;
-        Ok(walk.has_header(&patch.last_header, last_position)?.then_some(start))
+        self.salvage(output, old, gap_up_to(output, range.to.offset))
     }
 
     /// Reads the batches of a patch back from the spool, and checks them again.
@@ -440,22 +420,15 @@ impl Rewrite {
     }
 
     /// Copies a part of a damaged range that no patch covers. Batches that turn out to be intact leave the range.
-    fn salvage(
-        &self,
-        output: &mut Output,
-        old: &Segment,
-        range: DamagedRange,
-        position: u64,
-        to: Boundary,
-    ) -> Result<(), RepairError> {
-        let from = Boundary { offset: output.end().offset, position };
+    fn salvage(&self, output: &mut Output, old: &Segment, gap: DamagedRange) -> Result<(), RepairError> {
+        let DamagedRange { from, to, .. } = gap;
         if from.offset == to.offset || to.offset <= self.snapshot.start {
             return output.put_fillers(&self.snapshot, from.offset..to.offset);
         }
         if !from.precedes(to) {
-            // No bytes are left for these offsets, and a damaged range needs at least one.
-            let to = Boundary { offset: to.offset, position: position + 1 };
-            return output.put_damaged_range(None, DamagedRange { from, to, ..range });
+            // A placeholder: these offsets have no bytes, and a damaged range needs at least one.
+            let to = Boundary { offset: to.offset, position: from.position + 1 };
+            return output.put_damaged_range(None, DamagedRange { to, ..gap });
         }
         let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
         walk.between::<RepairError>(from, to, |part| {

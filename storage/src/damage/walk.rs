@@ -324,10 +324,9 @@ impl SegmentWalk<'_> {
         Ok((at.offset == offset).then_some(at.position))
     }
 
-    /// Whether the file has this header at `position`.
-    pub(super) fn has_header(&self, header: &BatchHeader, position: u64) -> Result<bool, StorageFault> {
-        let bytes = self.header_bytes(Boundary { offset: header.base_offset(), position })?;
-        Ok(BatchHeader::parse(&bytes).is_ok_and(|found| found == *header))
+    /// Whether the bytes at this boundary's position begin with its offset.
+    pub(super) fn has_base_offset(&self, at: Boundary) -> Result<bool, StorageFault> {
+        Ok(self.header_bytes(at)?.starts_with(&at.offset.get().to_be_bytes()))
     }
 
     /// Reads as many bytes as a header has, or none if they are unreadable.
