@@ -13,7 +13,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_storage::disk::SimDisk;
 use strandline_storage::disk::sim::UnsyncedData;
@@ -151,7 +151,8 @@ impl Injector {
         snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
         let earlier = snapshots.make_contiguous().choose(rng).map(|(_, disk)| disk.clone());
         let aimed = match (rng.random_range(0..10), &earlier) {
-            (0, Some(snapshot)) if is_down => {
+            // The empty disk from before a node's first start is no older copy: it needs an operator, like a wipe.
+            (0, Some(snapshot)) if is_down && snapshot.peek(Path::new("/data/meta")).is_some() => {
                 snapshots.clear();
                 *forgetful_life = Some(world.node(id).lives());
                 // A snapshot of the volume lacks what the kernel has not written yet; a copy of the files has it.
