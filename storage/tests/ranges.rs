@@ -225,6 +225,30 @@ fn a_wrong_count_in_front_of_a_repaired_batch_hides_no_intact_batch() {
 }
 
 #[test]
+fn giving_up_the_start_of_a_range_keeps_the_intact_batches_in_the_rest() {
+    let node = Node::open(&SimDisk::new(1));
+    for id in 0..4 {
+        append(&node, 0, id, 1);
+    }
+    let (disk, _) = stopped(node);
+    remove_all(&disk, ".index");
+    let source_disk = disk.fork(3);
+    flip(&source_disk, 3);
+    let source = Node::open(&source_disk);
+    let (path, third) = position_of(&disk, 2);
+    flip(&disk, 0);
+    flip(&disk, 1);
+    zero(&disk, &path, third);
+    let node = Node::open(&disk);
+    assert_eq!(find_damage(&node.log(0)), [(0, 4)]);
+
+    node.log(0).accept_loss(Offset(0)..Offset(1)).unwrap();
+    repair_from_source(&node.log(0), &source.log(0), false).unwrap();
+
+    assert_eq!(ranges(&node.log(0)), []);
+}
+
+#[test]
 fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
     let (disk, _) = written();
     flip(&disk, 10);

@@ -122,7 +122,7 @@ impl DamagedRange {
         self.to.position - self.from.position
     }
 
-    /// Whether this range has a single byte in the place of its own. Those may be in the range before it: see [`gaps`].
+    /// Whether this range has one byte instead of its original bytes. An earlier range may [hold them](gaps).
     fn is_placeholder(&self) -> bool {
         self.bytes() == 1
     }

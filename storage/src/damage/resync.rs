@@ -1,7 +1,7 @@
 //! Finds the next batch after a damaged one.
 //!
 //! Bytes that look like a batch prove nothing, because a record's value may contain one, with any offset and a correct
-//! checksum. A boundary is accepted only on this evidence:
+//! checksum. Outside a [repair](super::gaps), a boundary is accepted only on this evidence:
 //! 1. The checksum of the damaged batch matches up to it. The damage is in a field outside the checksum, such as the length.
 //! 2. The length of the damaged batch leads to it, and the count of offsets leads to the base offset found there. A
 //!    wrong count is recognized by the checksum matching the right one. If that base offset is wrong too, the lengths and

@@ -5,7 +5,7 @@
 //! finds the old segment, and [repairs it from the new file](super::unlisted).
 
 use super::gaps::GapPlaces;
-use super::loss::{fillers, replaces_lost_records};
+use super::loss::fillers;
 use super::resync::read_remains;
 use super::{Boundary, Damage, DamagedRange, LogSnapshot, SegmentPart};
 use crate::checkpoint::orphaned_dir;
@@ -107,8 +107,6 @@ fn check_room(shared: &StoreState, bytes: u64) -> Result<(), RepairError> {
 pub(super) struct Patch {
     pub from: Boundary,
     pub to: Boundary,
-    /// Some batch stands for records that were given up.
-    pub has_loss: bool,
 }
 
 impl Patch {
@@ -227,13 +225,11 @@ impl Rewrite {
         };
         let from = Boundary { offset: header.base_offset(), position: spool.segment.bytes };
         spool.write(batch)?;
-        let has_loss = replaces_lost_records(&header);
         match self.patches.last_mut() {
             Some(last) if last.to == from && from.offset != range.from.offset => {
-                last.to = from.after(&header);
-                last.has_loss |= has_loss;
+                last.to = from.after(&header)
             }
-            _ => self.patches.push(Patch { from, to: from.after(&header), has_loss }),
+            _ => self.patches.push(Patch { from, to: from.after(&header) }),
         }
         Ok(())
     }
@@ -387,20 +383,18 @@ impl Rewrite {
         range: DamagedRange,
         places: &GapPlaces,
     ) -> Result<(), RepairError> {
-        if !self.snapshot.damage.of(old).iter().any(|known| known.to == range.to) {
+        // A range that this walk has just found has no patches, and was not located.
+        let is_new = self.snapshot.damage.of(old).iter().all(|known| known.to != range.to);
+        if is_new {
             return self.salvage(output, old, range);
         }
-        let gap_up_to = |output: &Output, end: Offset| {
-            let start = output.end().offset;
-            let bytes = places.get(&start).cloned().unwrap_or_default();
-            let from = Boundary { offset: start, position: bytes.start };
-            DamagedRange { from, to: Boundary { offset: end, position: bytes.end }, ..range }
-        };
         for patch in self.patches_of(&range) {
-            self.salvage(output, old, gap_up_to(output, patch.from.offset))?;
+            let gap = places.gap(range, output.end().offset..patch.from.offset);
+            self.salvage(output, old, gap)?;
             self.copy_patch(output, patch)?;
         }
-        self.salvage(output, old, gap_up_to(output, range.to.offset))
+        let gap = places.gap(range, output.end().offset..range.to.offset);
+        self.salvage(output, old, gap)
     }
 
     /// Reads the batches of a patch back from the spool, and checks them again.
