@@ -14,7 +14,10 @@
 //! ```
 //!
 //! Known limitations:
-//! * A placeholder does not get its bytes back if new damage touches it, or lies between it and those bytes.
+//! * A placeholder does not get its bytes back if new damage touches it, or lies between it and those bytes. Nor
+//!   does it if the destroyed header is below the log start, since no repair fetches that batch.
+//! * Next to a destroyed header, a patch of another size loses the intact batches of the gap behind that header.
+//!   Compaction and a partly accepted loss cause such patches.
 //! * Behind a destroyed header, a wrong length or a patch of another size may lead to a batch inside a record. It is
 //!   accepted if it has the expected base offset, the log's epoch and a correct checksum.
 
@@ -52,15 +55,15 @@ impl Rewrite {
     pub(super) fn locate_gaps(&self, old: &Segment) -> Result<GapPlaces, StorageFault> {
         let walk = self.snapshot.walk(&self.log.shared, *old).through_damaged_ranges();
         let mut places = GapPlaces::default();
-        // A range and the placeholders after it share its bytes.
+        // A range may hold the bytes of the placeholders after it.
         for ranges in self.snapshot.damage.of(old).chunk_by(|_, next| next.is_placeholder()) {
             if ranges.iter().all(|range| range.to.offset <= self.snapshot.start) {
                 continue;
             }
-            // The offset at which these bytes end is not recorded.
+            // The offset at which these bytes end is not recorded, so use one that no batch can reach.
             let limit = Boundary { offset: old.end.plus(1), position: ranges[0].to.position };
             let (gaps, bytes_after) = self.gaps_of(ranges);
-            // Only a range without placeholders is known to end with its last patch.
+            // Only a range without placeholders is assumed to end with its last patch.
             let last_patch_bytes = if ranges.len() == 1 { bytes_after } else { 0 };
             let search = GapSearch { walk: &walk, limit };
             search.locate(&gaps, ranges[0].from, last_patch_bytes, &mut places)?;

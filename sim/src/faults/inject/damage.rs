@@ -151,7 +151,7 @@ impl Injector {
         snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
         let earlier = snapshots.make_contiguous().choose(rng).map(|(_, disk)| disk.clone());
         let aimed = match (rng.random_range(0..10), &earlier) {
-            // The empty disk from before a node's first start is no older copy: it needs an operator, like a wipe.
+            // A snapshot from before the node's first start is empty. Restoring it is a wipe, which needs an operator.
             (0, Some(snapshot)) if is_down && snapshot.peek(Path::new("/data/meta")).is_some() => {
                 snapshots.clear();
                 *forgetful_life = Some(world.node(id).lives());
