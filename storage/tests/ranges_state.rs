@@ -200,6 +200,26 @@ fn transactions_that_may_have_ended_in_one_lost_offset_lose_their_batches() {
 }
 
 #[test]
+fn a_marker_does_not_count_as_missing_while_a_range_may_hide_it() {
+    let mut it = TransactionalLog::open(1, LogConfig { segment_bytes: 100, ..log_config() });
+    // Neither transaction of producer 1 has a batch here.
+    it.end(1, Committed, false);
+    let hidden = it.end(1, Committed, false);
+    it.write(Some(2), &[(0, false)]);
+    let it = with_damage(it, hidden, u64::MAX);
+    let log = it.log();
+
+    for producer in [ProducerId(1), ProducerId(3)] {
+        assert!(log.producer_transaction(producer).is_ok(), "it has no open transaction");
+        let latest = log.latest_producer_transaction(producer);
+        assert!(matches!(latest, Err(ReadError::DamagedRange { .. })), "{latest:?}");
+    }
+    assert!(log.latest_producer_transaction(ProducerId(2)).is_ok(), "its batch follows the range");
+    log.accept_loss(ALL).unwrap();
+    assert!(log.latest_producer_transaction(ProducerId(1)).is_ok());
+}
+
+#[test]
 fn a_transaction_that_was_open_after_a_lost_segment_is_not_aborted() {
     let mut it = TransactionalLog::open(1, LogConfig { segment_bytes: 100, ..log_config() });
     for _ in 0..4 {

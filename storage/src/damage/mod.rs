@@ -20,6 +20,7 @@
 //! * The idempotency keys of the range are unknown.
 //! * An open transaction may begin in the range, so the last stable offset stays before it. Committed reads and lookups
 //!   from there on fail. If the range may hold a marker, they fail from the oldest transaction that is open before it.
+//! * The leader writes no marker for a producer whose transaction may be hidden in the range.
 //! * A lookup by time fails if the record found directly follows the range, or if only the range can have that time. If
 //!   timestamps are out of order, it may miss an earlier match in the range.
 //! * A search for delivery times across the range fails, so that no queue skips a delayed record.

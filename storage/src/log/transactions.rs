@@ -117,8 +117,35 @@ impl PartitionLog {
         self: &Arc<Self>,
         id: ProducerId,
     ) -> Result<Option<ProducerTransaction>, ReadError> {
+        self.find_producer_transaction(&mut self.lock(), id)
+    }
+
+    /// Like [`producer_transaction`](Self::producer_transaction), for a caller that concludes that a marker is missing.
+    ///
+    /// Also fails with [`ReadError::DamagedRange`] if a damaged range may hide a later transaction of the producer.
+    pub fn latest_producer_transaction(
+        self: &Arc<Self>,
+        id: ProducerId,
+    ) -> Result<Option<ProducerTransaction>, ReadError> {
         let mut state = self.lock();
-        let found = self.with_producers(&mut state, |producers| {
+        let found = self.find_producer_transaction(&mut state, id)?;
+        if found.is_some_and(|found| found.open.is_some()) {
+            return Ok(found);
+        }
+        let last_marker = found.and_then(|found| found.last_ended).map(|(_, offset)| offset);
+        let mut ranges = state.ranges_hiding_transactions();
+        match ranges.find(|range| last_marker.is_none_or(|marker| marker < range.start)) {
+            Some(range) => Err(ReadError::DamagedRange { from: range.start, to: range.end }),
+            None => Ok(found),
+        }
+    }
+
+    fn find_producer_transaction(
+        self: &Arc<Self>,
+        state: &mut LogState,
+        id: ProducerId,
+    ) -> Result<Option<ProducerTransaction>, ReadError> {
+        let found = self.with_producers(state, |producers| {
             let progress = producers.transactions.of(id);
             let epoch = producers.epoch_of(id)?;
             Some(ProducerTransaction { epoch, open: progress.open, last_ended: progress.last_ended })
@@ -246,14 +273,16 @@ impl LogState {
             .try_for_each(|append_state| SkippedRange::check(&append_state.skipped, &(first..first.plus(1))))
     }
 
-    /// The first damaged range around which the state was built, and in which an open transaction may begin.
+    /// The damaged ranges around which the state was built, and which may hold batches of transactions.
+    fn ranges_hiding_transactions(&self) -> impl Iterator<Item = &Range<Offset>> {
+        let skipped = self.append_state.iter().flat_map(|append_state| &append_state.skipped);
+        let ranges = skipped.map(|range| &range.offsets);
+        ranges.filter(|range| range.end > self.start && self.transactions.begin_below(range.end))
+    }
+
+    /// The first damaged range in which an open transaction may begin.
     fn range_hiding_transaction(&self) -> Option<&Range<Offset>> {
-        let mut ranges = self
-            .append_state
-            .iter()
-            .flat_map(|append_state| &append_state.skipped)
-            .map(|range| &range.offsets);
-        ranges.find(|range| range.end > self.start && self.transactions.begin_below(range.end))
+        self.ranges_hiding_transactions().next()
     }
 
     /// The last stable offset, or the start of a damaged range that may hide an earlier one.

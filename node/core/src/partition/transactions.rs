@@ -13,7 +13,8 @@
 //!    refuses, the leader reads Raft's index once. The connection waits meanwhile, at most 3 s.
 //! 3. Before a batch, it writes the missing markers of that producer.
 //! 4. It writes a marker for each closing transaction, also for one without batches here, unless the log has a marker
-//!    with that number or a later one, or an open batch of a later epoch. After a failed write it tries every 100 ms.
+//!    with that number or a later one, or an open batch of a later epoch. After a failed write it tries every 100 ms,
+//!    and also while a damaged range may hide that marker.
 //! 5. A marker is appended whatever `min.insync.replicas` says, and confirmed when the high watermark has passed it. A
 //!    node's confirmations collect for 50 ms, unless an older client's next transaction waits for one.
 //! 6. The *sweep* ends a transaction that is open in the log, but neither open nor closing in the image. It runs at the

@@ -42,10 +42,13 @@ impl TransactionWriter<'_> {
             let open = open.map_err(|error| ServeError::Storage(error.to_string()))?;
             producers.extend(open.iter().map(|open| open.producer));
         }
+        // A producer that waits for a repair does not hold up the others.
+        let mut outcome = Ok(());
         for producer in producers {
-            self.end_earlier_transactions(&image, producer)?;
+            let ended = self.end_earlier_transactions(&image, producer);
+            outcome = outcome.and(ended.map(drop));
         }
-        Ok(())
+        outcome
     }
 
     /// Writes the markers of all transactions of a producer that are not open in `image`, oldest first. Returns the
@@ -67,6 +70,10 @@ impl TransactionWriter<'_> {
         for closing in image.transactions.closing_of_producer(partition.tp, producer) {
             if self.leader.transactions()?.has_marker(closing) {
                 continue;
+            }
+            if matches!(marker_state(closing, logged), MarkerState::Missing(_)) {
+                // Damage may hide the marker. A second one would end the producer's next transaction.
+                logged = self.latest_logged(producer)?;
             }
             let offset = match marker_state(closing, logged) {
                 MarkerState::Written(offset) => offset,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use strandline_core::partition::transactions::LoggedProducer;
 use strandline_metadata::Image;
 use strandline_record::{ProducerEpoch, ProducerId};
-use strandline_storage::ProducerTransaction;
+use strandline_storage::{ProducerTransaction, ReadError};
 use tokio::sync::oneshot;
 
 /// Longest time for which [`Partition::abort_locally`] waits for the high watermark.
@@ -148,13 +148,24 @@ impl TransactionWriter<'_> {
 
     /// Returns the log's knowledge of a producer.
     fn logged(&self, producer: ProducerId) -> Result<Option<LoggedProducer>, ServeError> {
-        match self.partition.log.producer_transaction(producer) {
-            Ok(Some(ProducerTransaction { epoch, open, last_ended })) => {
-                Ok(Some(LoggedProducer { epoch, open, last_ended }))
-            }
-            Ok(None) => Ok(None),
-            // `read_error` would take the partition's lock. The next tick notices damage.
-            Err(error) => Err(ServeError::Storage(error.to_string())),
+        logged_producer(self.partition.log.producer_transaction(producer))
+    }
+
+    /// Like [`logged`](Self::logged), but fails while a damaged range may hide a later transaction of the producer.
+    fn latest_logged(&self, producer: ProducerId) -> Result<Option<LoggedProducer>, ServeError> {
+        logged_producer(self.partition.log.latest_producer_transaction(producer))
+    }
+}
+
+fn logged_producer(
+    found: Result<Option<ProducerTransaction>, ReadError>,
+) -> Result<Option<LoggedProducer>, ServeError> {
+    match found {
+        Ok(Some(ProducerTransaction { epoch, open, last_ended })) => {
+            Ok(Some(LoggedProducer { epoch, open, last_ended }))
         }
+        Ok(None) => Ok(None),
+        // `read_error` would take the partition's lock. The next tick notices damage.
+        Err(error) => Err(ServeError::Storage(error.to_string())),
     }
 }
