@@ -160,6 +160,24 @@ fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_re
 }
 
 #[test]
+fn a_node_that_is_cut_off_sends_a_transactional_producer_away_at_once() {
+    let three_nodes = ThreeNodes::start();
+    let mut producer = block_on(Transactional::new(three_nodes.first(), "p", TransactionFlow::Explicit));
+    three_nodes.order[1..].iter().for_each(|at| three_nodes.nodes[*at].hang(20 * SECOND));
+    run_for(5 * SECOND);
+    let began = elapsed();
+
+    producer.wire = block_on(Wire::introduced(three_nodes.first()));
+    let added = block_on(producer.add(3, &[("t", 0)]));
+    let request = producer.produce_request(0, "value");
+    let response = block_on(producer.wire.ask(9, &request));
+
+    assert_eq!(added, [ResponseError::NotCoordinator.code()]);
+    assert_eq!(produced(&response).unwrap().error_code, ResponseError::NotLeaderOrFollower.code());
+    assert!(elapsed() - began < SECOND, "{:?}", elapsed() - began);
+}
+
+#[test]
 fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_and_says_so() {
     let three_nodes = ThreeNodes::start();
     assert_eq!(three_nodes.write(-1), 0);

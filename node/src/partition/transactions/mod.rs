@@ -115,9 +115,9 @@ impl Partition {
     }
 
     /// Whether the partition may be added to a transaction. One that refuses batches for lack of replicas could not
-    /// confirm the marker either.
+    /// confirm the marker either, and one that is cut off would wait for Raft in vain.
     fn takes_transactions(&self) -> bool {
-        if self.has_dedup_key() {
+        if self.has_dedup_key() || self.is_cut_off() {
             return false;
         }
         let state = self.state.view();

@@ -67,14 +67,14 @@ fn sender<'a>(call: &Call, id: &'a str, identity: ProducerIdentity) -> Transacti
     TransactionSender { id, identity, flow, seen: call.connection.seen(id).max(taken_over) }
 }
 
-/// Checks the permission to use `id`, and sends its producer away if this node is marked as slow. Any node serves any
-/// id, so the client would otherwise never look for its coordinator again.
+/// Checks the permission to use `id`, and sends its producer away if this node is slow or cut off. Any node serves any
+/// id, so the client would otherwise look for another coordinator only after a timeout.
 fn check_served_here(call: &Call, id: &str) -> Result<(), ServeError> {
     call.may_transact(id)?;
     let image = call.context().image();
     let own = call.context().id;
-    if image.is_slow(own)
-        && let Some(other) = call.service.groups.coordinator_in(&image, id).filter(|node| *node != own)
+    let is_sick = image.is_slow(own) || call.context().contacts.left_behind().is_some();
+    if is_sick && let Some(other) = call.service.groups.coordinator_in(&image, id).filter(|node| *node != own)
     {
         return Err(ServeError::NotCoordinator(Some(other)));
     }
