@@ -204,7 +204,8 @@ impl Harness<'_> {
             };
             machines.insert(id, state);
         }
-        GroundTruth { views: self.world.views(), machines }
+        let has_producer_churn = self.world.client_names().iter().any(|name| &**name == "churn");
+        GroundTruth { views: self.world.views(), machines, has_producer_churn }
     }
 
     /// Steps until the auditor has the response, and calls `observe` before and after each step.

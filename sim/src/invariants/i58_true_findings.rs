@@ -59,6 +59,8 @@ pub struct MachineState {
 pub struct GroundTruth<'a> {
     pub views: &'a BTreeMap<u64, NodeView>,
     pub machines: BTreeMap<u64, MachineState>,
+    /// A client of this run has created more producers than a partition keeps.
+    pub has_producer_churn: bool,
 }
 
 impl GroundTruth<'_> {
@@ -138,9 +140,11 @@ impl GroundTruth<'_> {
             "listener-missing" => all_nodes(&|id| lacks_kafka(self.views, *id)),
             "no-spare-voter" => image.brokers.len() - (&image.draining | &image.replaced).len() < 3,
             "node-replaced" => all_nodes(&|id| self.is_replaced(*id) && !self.views.contains_key(id)),
-            // A node lists a wrong clock, and for an hour the records that damage may have cost.
+            // A node lists a wrong clock, and for an hour the records that damage may have cost. It also lists the
+            // producers that it has lately refused or forgotten.
             "node-reports-a-problem" => {
-                self.do_clocks_differ() || self.views.values().any(|view| view.rotten)
+                let names_churn = self.has_producer_churn && finding.what.contains("producers were");
+                names_churn || self.do_clocks_differ() || self.views.values().any(|view| view.rotten)
             }
             "node-slow" => all_machines(|machine| machine.is_marked_slow),
             "node-taken-out-of-service" => {
@@ -211,6 +215,7 @@ mod tests {
         GroundTruth {
             views: &bench.nodes,
             machines: (1..=3).map(|id| (id, MachineState::default())).collect(),
+            has_producer_churn: false,
         }
     }
 
