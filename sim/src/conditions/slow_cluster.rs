@@ -17,7 +17,6 @@ use crate::seeds::Seed;
 use crate::world::Failure;
 use rand::RngExt;
 use std::time::Duration;
-use strandline_node::config::NodeConfig;
 use strandline_storage::disk::sim::UnsyncedData;
 
 pub const SLOW_CLUSTER: Condition = Condition {
@@ -79,17 +78,9 @@ impl Slowness {
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
     latency_bounds::use_defaults(plan);
-    plan.overrides.node = tolerate_syncs_in_a_row;
     if Slowness::draw(seed).delay <= ALL_PROTOCOLS_UP_TO {
         latency_bounds::use_all_protocols(plan, seed);
     }
-}
-
-/// A real disk reports each sync, so only a single one that lasts `disk.stall.ms` is a stall. The simulated disk does
-/// not, and its node measures the whole wait for the journal, which can take three rounds.
-fn tolerate_syncs_in_a_row(config: &mut NodeConfig) {
-    latency_bounds::use_default_limits(config);
-    config.disk_stall *= 3;
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
