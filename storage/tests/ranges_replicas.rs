@@ -16,7 +16,7 @@ use strandline_storage::{LogConfig, PartitionLog};
 
 const REPLICAS: usize = 3;
 
-/// What has happened to one replica's copy of a batch.
+/// The state of one replica's copy of a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fate {
     Intact,

@@ -6,7 +6,8 @@
 //! A kind of finding that this file does not know counts as false, so a new one needs a rule here if a recovered
 //! cluster can have it. Findings about the clients' behaviour and the operator's settings are not judged.
 //!
-//! Any problem that a node reports after damage or beside a wrong clock is accepted.
+//! Any problem that a node reports after damage or beside a wrong clock is accepted. So is the report of refused
+//! producers in a run with producer churn.
 
 use super::i57_safe_stop::{Outage, is_replaced, minimum, outages, racks};
 use super::{Check, named};
@@ -59,7 +60,7 @@ pub struct MachineState {
 pub struct GroundTruth<'a> {
     pub views: &'a BTreeMap<u64, NodeView>,
     pub machines: BTreeMap<u64, MachineState>,
-    /// A client of this run has created more producers than a partition keeps.
+    /// This run has the client that creates producers until they are refused.
     pub has_producer_churn: bool,
 }
 
@@ -141,9 +142,9 @@ impl GroundTruth<'_> {
             "no-spare-voter" => image.brokers.len() - (&image.draining | &image.replaced).len() < 3,
             "node-replaced" => all_nodes(&|id| self.is_replaced(*id) && !self.views.contains_key(id)),
             // A node lists a wrong clock, and for an hour the records that damage may have cost. It also lists the
-            // producers that it has lately refused or forgotten.
+            // producers that it has lately refused.
             "node-reports-a-problem" => {
-                let names_churn = self.has_producer_churn && finding.what.contains("producers were");
+                let names_churn = self.has_producer_churn && finding.what.contains("producers were refused");
                 names_churn || self.do_clocks_differ() || self.views.values().any(|view| view.rotten)
             }
             "node-slow" => all_machines(|machine| machine.is_marked_slow),
