@@ -18,6 +18,11 @@ pub trait Worker: Send + 'static {
     /// piece of work.
     fn begin(&mut self) {}
 
+    /// Whether the work that `begin` has fixed needs the disk. If not, a slow simulated disk does not delay it.
+    fn needs_disk(&self) -> bool {
+        true
+    }
+
     /// Does everything that is pending and returns. An error is fatal: the host reports it and ends the
     /// process, because an fsync error must never be retried.
     fn run(&mut self) -> io::Result<()>;

@@ -136,6 +136,10 @@ impl Worker for OwnStackWorker {
         self.0.begin();
     }
 
+    fn needs_disk(&self) -> bool {
+        self.0.needs_disk()
+    }
+
     fn run(&mut self) -> io::Result<()> {
         let thread = std::thread::Builder::new().stack_size(self.0.stack_bytes());
         std::thread::scope(|scope| {

@@ -198,7 +198,13 @@ impl WorkerHost for SimWorkers {
                 // A wake-up after this point is for the next round.
                 mine.0.store(false, Ordering::Release);
                 worker.begin();
-                tokio::time::sleep(pace.draw(&mut rng, worker.name()) + queue.wait()).await;
+                let round = if worker.needs_disk() {
+                    pace.draw(&mut rng, worker.name()) + queue.wait()
+                } else {
+                    // A real thread returns at once. A slow round would delay the next sync by a whole sync.
+                    rng.random_range(HEALTHY.0..=HEALTHY.1)
+                };
+                tokio::time::sleep(round).await;
                 if life.is_over() {
                     return;
                 }

@@ -130,6 +130,10 @@ impl Worker for BulkWorker {
         }
     }
 
+    fn needs_disk(&self) -> bool {
+        matches!(self.step, Some(Step::Sync { .. }))
+    }
+
     fn run(&mut self) -> io::Result<()> {
         if self.shared.is_stopped() || self.shared.is_failed() {
             self.step = None;

@@ -288,6 +288,10 @@ impl Worker for JournalWriter {
         self.is_run_limited = true;
     }
 
+    fn needs_disk(&self) -> bool {
+        !self.unwritten.is_empty()
+    }
+
     fn run(&mut self) -> io::Result<()> {
         let is_limited = std::mem::take(&mut self.is_run_limited);
         if let Some(error) = self.shared.take_write_failure() {
