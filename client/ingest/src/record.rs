@@ -24,8 +24,8 @@
 //! id, with a suffix if the record replaces one that has failed or was removed.
 //!
 //! The records of an upload have its id in the header `ingest-upload`. A row that is normalised later, because
-//! `strandline produce` wrote it or the rules rejected it, has the header `ingest-row`. That header decides about its
-//! identity, and the version of the topics does not, so a change of the version leaves stored rows as they are.
+//! `strandline produce` wrote it or the rules rejected it, has the header `ingest-row-4`. That header decides about
+//! its identity, and the version of the topics does not, so a change of the version leaves stored rows as they are.
 //!
 //! If another program wrote the failed record, the dead letter has its converted value, which includes the
 //! time that the event was given.
@@ -68,8 +68,9 @@ pub const UPLOAD: &str = "ingest-upload";
 /// Header of a record of another program: the number of equal lines before it in its file.
 pub const REPEAT: &str = "ingest-repeat";
 /// Header of a row that was written with version 4 of the rules or later: its number among equal rows. Any other
-/// value says that the record is no row.
-pub const ROW: &str = "ingest-row";
+/// value says that the record is no row. The name has the version, because programs that are older than it may write
+/// an `ingest-row` of their own.
+pub const ROW: &str = "ingest-row-4";
 /// Header of a dead letter: the last error.
 pub const ERROR: &str = "ingest-error";
 /// Header of a dead letter: the number of attempts.
@@ -528,6 +529,10 @@ mod tests {
         assert_eq!(id(&row, RulesVersion::V3), id(&row, RulesVersion::V4));
         assert_eq!(id(&marked, RulesVersion::V3), id(&marked, RulesVersion::V4));
         assert_ne!(id(&row, RulesVersion::V4), id(&marked, RulesVersion::V4));
+
+        let own_header = Header::new("ingest-row", Some(Bytes::from("7")));
+        let of_older_program = ConsumerRecord { headers: vec![own_header], ..row.clone() };
+        assert_eq!(id(&of_older_program, RulesVersion::V3), id(&row, RulesVersion::V3));
     }
 
     #[test]
