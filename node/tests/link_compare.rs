@@ -28,7 +28,7 @@ async fn cut_over(local: &Side, no_way_back: bool) {
 }
 
 /// Waits until exactly these are lacking: the kind, the topic, and whether the other cluster lacks it.
-async fn await_lacks(local: &Side, expected: &[(Kind, &str, bool)]) {
+pub async fn await_lacks(local: &Side, expected: &[(Kind, &str, bool)]) {
     eventually(async || {
         let found =
             local.links().await.compare_link(v1::CompareLinkRequest::default()).await.unwrap().into_inner();

@@ -3,12 +3,14 @@
 use crate::common::linked::{LINK, Side, eventually, on_two_clusters};
 use crate::common::transactional::Transactional;
 use crate::common::wire::Wire;
+use crate::link_compare::await_lacks;
 use crate::linked_clients::{beat, commit, committed};
 use crate::secured::add_rules;
 use std::time::Duration;
 use strandline_kafka::acl::{ALL, DENY, GROUP, LITERAL, rule};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_wire::v1;
+use strandline_wire::v1::link_lack::Kind;
 use tokio::time::sleep;
 
 /// Time for several rounds of the link.
@@ -174,6 +176,29 @@ fn a_dead_member_in_the_primary_does_not_take_a_group_back_in_the_mirror() {
         assert_eq!(beat(&mut dead, LEAVE).await, 0);
         await_offset(remote, 7).await;
     });
+}
+
+#[test]
+fn an_offset_that_a_dead_local_member_keeps_out_is_lacking_until_its_session_ends() {
+    for joins_before_the_link in [true, false] {
+        on_two_clusters(1, 1, async |local, remote| {
+            fill(remote).await;
+            commit(&mut wire(remote).await, 1).await;
+            if joins_before_the_link {
+                assert_eq!(beat(&mut wire(local).await, JOIN).await, 0);
+                mirror(local, remote).await;
+            } else {
+                mirror(local, remote).await;
+                assert_eq!(beat(&mut wire(local).await, JOIN).await, 0);
+            }
+            commit(&mut wire(remote).await, 8).await;
+            await_lacks(local, &[(Kind::Offsets, "", false)]).await;
+            sleep(ROUNDS).await;
+            await_lacks(local, &[(Kind::Offsets, "", false)]).await;
+            await_lacks(local, &[]).await;
+            assert_eq!(committed(&mut wire(local).await).await, Some(8));
+        });
+    }
 }
 
 #[test]

@@ -89,25 +89,43 @@ fn unreadable(why: &SyncError) -> MissingOffsets {
     [(None, (false, format!("cannot be compared: {why}")))].into()
 }
 
-async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> MissingOffsets {
+/// Whether a switch is about to end the copying of a partition.
+fn is_switching(Exchange { image, link, .. }: &Exchange<'_>, tp: &TopicPartition) -> bool {
+    link.kind == LinkKind::Strandline && image.links.state(tp.topic) == Some(LinkState::Closing)
+}
+
+/// The newer remote offsets that this cluster does not have, each with the end of its sentence.
+async fn local_lacks(
+    exchange: &Exchange<'_>,
+    compared: &Comparison,
+) -> Vec<(TopicPartition, Offset, &'static str)> {
     let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
-    let state = |tp: &TopicPartition| image.links.state(tp.topic);
+    let mut offsets = copy.offsets(0);
     // A group that is running moves by itself later, unless a switch is about to end the copying.
-    let is_switching =
-        |tp: &TopicPartition| link.kind == LinkKind::Strandline && state(tp) == Some(LinkState::Closing);
-    let mut all = Vec::new();
-    if exchange.may_copy(compared) {
-        let mut offsets = copy.offsets(0);
-        offsets.retain(|(tp, _)| !compared.has_remote_members() || is_switching(tp));
-        let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
-        for ((tp, wanted), end) in offsets.into_iter().zip(exchange.remote_ends(&partitions).await) {
-            // An offset beyond the end of the log is copied as that end.
-            let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
-            if image.position(group, tp).is_none_or(|local| local.offset != offset) {
-                all.push((tp, offset, "on the other cluster, but not on this one"));
-            }
+    offsets.retain(|(tp, _)| !compared.has_remote_members() || is_switching(exchange, tp));
+    if image.links.runs_here(&link.name, group) && !merge.has_left {
+        offsets.retain(|(tp, _)| merge.newer_remote.contains(tp));
+    }
+    // Local members keep the offsets out, also dead ones. Live ones commit their own.
+    let place = match exchange.may_copy(compared) {
+        true => "on the other cluster, but not on this one",
+        false => "on the other cluster; this one takes it when the sessions of its members here have ended",
+    };
+    let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
+    let mut lacks = Vec::new();
+    for ((tp, wanted), end) in offsets.into_iter().zip(exchange.remote_ends(&partitions).await) {
+        // An offset beyond the end of the log is copied as that end.
+        let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
+        if image.position(group, tp).is_none_or(|local| local.offset != offset) {
+            lacks.push((tp, offset, place));
         }
     }
+    lacks
+}
+
+async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> MissingOffsets {
+    let (Exchange { image, link, .. }, Comparison { group, merge, .. }) = (exchange, compared);
+    let mut all = local_lacks(exchange, compared).await;
     let lacking_locally = all.len();
     // Remote members refuse the offsets, also dead ones. That matters once the applications are to go back.
     let goes_back = |tp: &TopicPartition| {
@@ -123,7 +141,7 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
         .sends
         .keys()
         .copied()
-        .filter(|tp| !is_switching(tp) && (!has_members || goes_back(tp)))
+        .filter(|tp| !is_switching(exchange, tp) && (!has_members || goes_back(tp)))
         .collect();
     let ends = exchange.local_ends(due.clone()).await;
     for tp in due {

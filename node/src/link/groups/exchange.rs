@@ -72,7 +72,7 @@ pub enum Purpose {
 pub struct Comparison {
     pub group: Arc<str>,
     pub merge: Merge,
-    /// Counts only if [`Exchange::may_copy`].
+    /// Can be stored only if [`Exchange::may_copy`].
     pub copy: OffsetCopy,
     pub remote_members: Option<u32>,
 }
