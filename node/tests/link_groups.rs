@@ -194,9 +194,19 @@ fn an_offset_that_a_dead_local_member_keeps_out_is_lacking_until_its_session_end
             commit(&mut wire(remote).await, 8).await;
             await_lacks(local, &[(Kind::Offsets, "", false)]).await;
             sleep(ROUNDS).await;
-            await_lacks(local, &[(Kind::Offsets, "", false)]).await;
+            // The remote offset moves between the two looks of a comparison.
+            let moves_on = async {
+                sleep(Duration::from_millis(600)).await;
+                commit(&mut wire(remote).await, 9).await;
+            };
+            let mut links = local.links().await;
+            let (compared, ()) =
+                tokio::join!(links.compare_link(v1::CompareLinkRequest::default()), moves_on);
+            let lacks = compared.unwrap().into_inner().lacks;
+            assert!(lacks.iter().any(|lack| lack.message.contains("behind the other one")), "{lacks:?}");
+            sleep(ROUNDS).await;
             await_lacks(local, &[]).await;
-            assert_eq!(committed(&mut wire(local).await).await, Some(8));
+            assert_eq!(committed(&mut wire(local).await).await, Some(9));
         });
     }
 }

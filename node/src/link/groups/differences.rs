@@ -9,8 +9,9 @@ use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::Image;
+use strandline_core::link::groups::NO_OFFSET;
 use strandline_metadata::links::{Link, LinkKind, LinkState};
+use strandline_metadata::{CommittedOffset, Image};
 use strandline_record::{Offset, TopicPartition};
 
 /// Time between two comparisons, in which the link can copy an offset.
@@ -19,6 +20,9 @@ const SETTLE: Duration = Duration::from_millis(1200);
 /// A sentence for each partition and offset that one side lacks; under `None`, the reason why they are unknown.
 /// Each comes with whether only the other side lacks it.
 type MissingOffsets = BTreeMap<Option<(TopicPartition, Offset)>, (bool, String)>;
+
+/// A group's offset in a partition, and the end of the sentence that says what is wrong with it.
+type Lack = (TopicPartition, Offset, &'static str);
 
 /// Lists the groups of both sides afresh, and returns a sentence for each that lacks an offset in these topics (all, if
 /// none is named). A group that keeps committing is always a little ahead, so only offsets that stay the same count.
@@ -94,38 +98,61 @@ fn is_switching(Exchange { image, link, .. }: &Exchange<'_>, tp: &TopicPartition
     link.kind == LinkKind::Strandline && image.links.state(tp.topic) == Some(LinkState::Closing)
 }
 
-/// The newer remote offsets that this cluster does not have, each with the end of its sentence.
-async fn local_lacks(
-    exchange: &Exchange<'_>,
-    compared: &Comparison,
-) -> Vec<(TopicPartition, Offset, &'static str)> {
-    let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
-    let mut offsets = copy.offsets(0);
+/// The offsets that the link has yet to copy.
+async fn not_copied_yet(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<Lack> {
+    let mut offsets = compared.copy.offsets(0);
     // A group that is running moves by itself later, unless a switch is about to end the copying.
     offsets.retain(|(tp, _)| !compared.has_remote_members() || is_switching(exchange, tp));
-    if image.links.runs_here(&link.name, group) && !merge.has_left {
-        offsets.retain(|(tp, _)| merge.newer_remote.contains(tp));
-    }
-    // Local members keep the offsets out, also dead ones. Live ones commit their own.
-    let place = match exchange.may_copy(compared) {
-        true => "on the other cluster, but not on this one",
-        false => "on the other cluster; this one takes it when the sessions of its members here have ended",
-    };
-    let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
     let mut lacks = Vec::new();
-    for ((tp, wanted), end) in offsets.into_iter().zip(exchange.remote_ends(&partitions).await) {
-        // An offset beyond the end of the log is copied as that end.
-        let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
-        if image.position(group, tp).is_none_or(|local| local.offset != offset) {
-            lacks.push((tp, offset, place));
+    for (tp, offset) in within_remote_logs(exchange, offsets).await {
+        if exchange.image.position(&compared.group, tp).is_none_or(|local| local.offset != offset) {
+            lacks.push((tp, offset, "on the other cluster, but not on this one"));
         }
     }
     lacks
 }
 
+/// The local offsets that are behind, because members keep the remote ones out. Dead members do that too. They leave
+/// the local offset as it is, so the lack lasts even if the remote one moves.
+async fn kept_behind(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<Lack> {
+    const PLACE: &str = "on this cluster, behind the other one, and gets no offsets while it has members or an open \
+                         transaction here; stop its consumers here, and wait until their sessions have ended";
+    let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
+    // A migration goes on copying, so a running group gets its offsets when it moves.
+    if link.kind == LinkKind::Kafka && compared.has_remote_members() {
+        return Vec::new();
+    }
+    let mut offsets = copy.offsets(0);
+    if image.links.runs_here(&link.name, group) {
+        offsets.retain(|(tp, _)| merge.newer_remote.contains(tp));
+    }
+    let mut lacks = Vec::new();
+    for (tp, remote) in within_remote_logs(exchange, offsets).await {
+        let local = image.position(group, tp).map_or(NO_OFFSET, |local| local.offset);
+        if local < remote {
+            lacks.push((tp, local, PLACE));
+        }
+    }
+    lacks
+}
+
+/// An offset beyond the end of the log is copied as that end.
+async fn within_remote_logs(
+    exchange: &Exchange<'_>,
+    offsets: Vec<(TopicPartition, CommittedOffset)>,
+) -> Vec<(TopicPartition, Offset)> {
+    let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
+    let ends = exchange.remote_ends(&partitions).await;
+    let pairs = offsets.into_iter().zip(ends);
+    pairs.map(|((tp, wanted), end)| (tp, end.map_or(wanted.offset, |end| wanted.offset.min(end)))).collect()
+}
+
 async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> MissingOffsets {
     let (Exchange { image, link, .. }, Comparison { group, merge, .. }) = (exchange, compared);
-    let mut all = local_lacks(exchange, compared).await;
+    let mut all = match exchange.may_copy(compared) {
+        true => not_copied_yet(exchange, compared).await,
+        false => kept_behind(exchange, compared).await,
+    };
     let lacking_locally = all.len();
     // Remote members refuse the offsets, also dead ones. That matters once the applications are to go back.
     let goes_back = |tp: &TopicPartition| {

@@ -26,7 +26,7 @@ use strandline_metadata::{CommittedOffset, Image};
 use strandline_record::{Offset, PartitionId, TopicPartition};
 
 /// The offset that removes a committed one.
-const NO_OFFSET: Offset = Offset(-1);
+pub const NO_OFFSET: Offset = Offset(-1);
 
 /// A committed offset as both sides know it.
 #[derive(Clone, Debug, PartialEq, Eq)]
