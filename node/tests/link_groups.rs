@@ -203,7 +203,7 @@ fn an_offset_that_a_dead_local_member_keeps_out_is_lacking_until_its_session_end
             let (compared, ()) =
                 tokio::join!(links.compare_link(v1::CompareLinkRequest::default()), moves_on);
             let lacks = compared.unwrap().into_inner().lacks;
-            assert!(lacks.iter().any(|lack| lack.message.contains("behind the other one")), "{lacks:?}");
+            assert!(lacks.iter().any(|lack| lack.message.contains("does not get it")), "{lacks:?}");
             sleep(ROUNDS).await;
             await_lacks(local, &[]).await;
             assert_eq!(committed(&mut wire(local).await).await, Some(9));

@@ -17,9 +17,16 @@ use strandline_record::{Offset, TopicPartition};
 /// Time between two comparisons, in which the link can copy an offset.
 const SETTLE: Duration = Duration::from_millis(1200);
 
-/// A sentence for each partition and offset that one side lacks; under `None`, the reason why they are unknown.
-/// Each comes with whether only the other side lacks it.
-type MissingOffsets = BTreeMap<Option<(TopicPartition, Offset)>, (bool, String)>;
+/// A group's offset on one side.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum OffsetOf {
+    Local(Offset),
+    Remote(Offset),
+}
+
+/// A sentence for each lack, under the offsets that show it to last if they stay the same. Under `None` is the reason
+/// why the offsets are unknown. Each sentence comes with whether only the other side lacks the offset.
+type MissingOffsets = BTreeMap<Option<(TopicPartition, OffsetOf)>, (bool, String)>;
 
 /// A group's offset in a partition, and the end of the sentence that says what is wrong with it.
 type Lack = (TopicPartition, Offset, &'static str);
@@ -112,11 +119,10 @@ async fn not_copied_yet(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<L
     lacks
 }
 
-/// The local offsets that are behind, because members keep the remote ones out. Dead members do that too. They leave
-/// the local offset as it is, so the lack lasts even if the remote one moves.
-async fn kept_behind(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<Lack> {
-    const PLACE: &str = "on this cluster, behind the other one, and gets no offsets while it has members or an open \
-                         transaction here; stop its consumers here, and wait until their sessions have ended";
+/// The higher remote offsets that local members keep out. Dead members do that too.
+async fn kept_out(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<Lack> {
+    const PLACE: &str = "on the other cluster, and does not get it while it has members or an open transaction here; \
+                         stop its consumers here, and wait until their sessions have ended";
     let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
     // A migration goes on copying, so a running group gets its offsets when it moves.
     if link.kind == LinkKind::Kafka && compared.has_remote_members() {
@@ -128,12 +134,15 @@ async fn kept_behind(exchange: &Exchange<'_>, compared: &Comparison) -> Vec<Lack
     }
     let mut lacks = Vec::new();
     for (tp, remote) in within_remote_logs(exchange, offsets).await {
-        let local = image.position(group, tp).map_or(NO_OFFSET, |local| local.offset);
-        if local < remote {
-            lacks.push((tp, local, PLACE));
+        if local_offset(image, group, tp) < remote {
+            lacks.push((tp, remote, PLACE));
         }
     }
     lacks
+}
+
+fn local_offset(image: &Image, group: &Arc<str>, tp: TopicPartition) -> Offset {
+    image.position(group, tp).map_or(NO_OFFSET, |local| local.offset)
 }
 
 /// An offset beyond the end of the log is copied as that end.
@@ -151,7 +160,7 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
     let (Exchange { image, link, .. }, Comparison { group, merge, .. }) = (exchange, compared);
     let mut all = match exchange.may_copy(compared) {
         true => not_copied_yet(exchange, compared).await,
-        false => kept_behind(exchange, compared).await,
+        false => kept_out(exchange, compared).await,
     };
     let lacking_locally = all.len();
     // Remote members refuse the offsets, also dead ones. That matters once the applications are to go back.
@@ -183,13 +192,22 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
             "after a reset on this cluster; `strandline migrate group NAME --back` resets it there too";
         all.extend(held.map(|(tp, (local, _))| (*tp, local.offset, advice)));
     }
-    let sentences = all.into_iter().enumerate().filter_map(|(index, (tp, offset, place))| {
+    let mut missing = MissingOffsets::new();
+    for (index, (tp, offset, place)) in all.into_iter().enumerate() {
         let (topic, number) = exchange.name_of(tp);
+        if !topics.is_empty() && !topics.iter().any(|name| name == topic) {
+            continue;
+        }
         let has = if offset < Offset::ZERO { "no offset".to_owned() } else { format!("offset {offset}") };
-        let is_meant = topics.is_empty() || topics.iter().any(|name| name == topic);
-        is_meant.then(|| {
-            (Some((tp, offset)), (index >= lacking_locally, format!("has {has} in {topic}-{number} {place}")))
-        })
-    });
-    sentences.collect()
+        let sentence = format!("has {has} in {topic}-{number} {place}");
+        if index < lacking_locally {
+            // A local offset that stands still falls further behind one that moves.
+            let local = OffsetOf::Local(local_offset(image, group, tp));
+            missing.insert(Some((tp, local)), (false, sentence.clone()));
+            missing.insert(Some((tp, OffsetOf::Remote(offset))), (false, sentence));
+        } else {
+            missing.entry(Some((tp, OffsetOf::Local(offset)))).or_insert((true, sentence));
+        }
+    }
+    missing
 }
