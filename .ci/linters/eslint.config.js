@@ -1,5 +1,6 @@
 // Rules for all JavaScript and TypeScript of the tree; `.ci/lint` runs eslint from the root with this file.
 import js from "@eslint/js";
+import { defineConfig } from "eslint/config";
 import hooks from "eslint-plugin-react-hooks";
 import ts from "typescript-eslint";
 
@@ -9,7 +10,7 @@ const node = { process: "readonly", console: "readonly", Buffer: "readonly", URL
 const browser = { document: "readonly", window: "readonly", location: "readonly", getComputedStyle: "readonly",
   requestAnimationFrame: "readonly", innerWidth: "readonly", innerHeight: "readonly" };
 
-export default ts.config(
+export default defineConfig(
   // The parts of the timeline page are checked as the one script that they make.
   { ignores: ["**/node_modules/**", "**/dist/**", "**/target/**", "sim/runner/src/timeline/{view,lanes,hover}.js"] },
   js.configs.recommended,
