@@ -33,7 +33,7 @@ class Usage:
             total.written += int(io["write_bytes"])
         return total
 
-    def since(self, before: "Usage") -> "Usage":
+    def since(self, before: Usage) -> Usage:
         return Usage(self.cpu_seconds - before.cpu_seconds, self.read - before.read, self.written - before.written)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from comparison.bench import Readings
 from comparison.commits import CommitsRun
@@ -26,8 +26,6 @@ FILE = Path(__file__).resolve().parent.parent / "comparison.json"
 # The highest ratio of all rounds over the lowest.
 RATIO_SPREAD_MAX = 10
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-Run = TypeVar("Run", SteadyRun, CommitsRun, CrowdRun, SickRun)
-MergedRun = TypeVar("MergedRun", SteadyRun, SickRun)
 
 
 def number(value: float) -> str:
@@ -54,10 +52,10 @@ class Spread(NamedTuple):
     def of(cls, values: Sequence[float]) -> Self:
         return cls(statistics.median(values), min(values), max(values))
 
-    def as_printed(self) -> "Spread":
+    def as_printed(self) -> Spread:
         return Spread(*(float(number(value)) for value in self))
 
-    def overlaps(self, other: "Spread") -> bool:
+    def overlaps(self, other: Spread) -> bool:
         return self.low <= other.high and other.low <= self.high
 
 
@@ -157,11 +155,11 @@ def build_of(binary: Path) -> str:
     return hashlib.sha256(binary.read_bytes()).hexdigest()[:16]
 
 
-def runs_of(build: str | None, runs: list[Run]) -> list[Run]:
+def runs_of[Run: (SteadyRun, CommitsRun, CrowdRun, SickRun)](build: str | None, runs: list[Run]) -> list[Run]:
     return [run for run in runs if run.build == build]
 
 
-def comparable(runs: list[MergedRun], new: MergedRun) -> list[MergedRun]:
+def comparable[Run: (SteadyRun, SickRun)](runs: list[Run], new: Run) -> list[Run]:
     """The runs that may share a table with a new one: those of its machine and its builds."""
     return [run for run in runs if (run.machine, run.boot_id, run.build) == (new.machine, new.boot_id, new.build)
             and (run.system != new.system or run.version == new.version)]
@@ -216,7 +214,7 @@ class Results:
         """Whether the first row of the README was measured."""
         return all(self.spread("produce-1k", system, "mb_per_s") for system in ("strandline", "kafka"))
 
-    def with_tables_of(self, stored: "Results") -> Self:
+    def with_tables_of(self, stored: Results) -> Self:
         """Adds the stored tables that are measured after the rounds, unless they come from another build."""
         return replace(self, steady=runs_of(self.build, stored.steady), commits=runs_of(self.build, stored.commits),
                        crowd=runs_of(self.build, stored.crowd), sick=runs_of(self.build, stored.sick))

@@ -12,14 +12,12 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from .ports import free_ports
 from .script import environment
 from .server import Server
 from .speed import patience
-
-T = TypeVar("T")
 
 # On a busy machine, a node pauses and counts as slow, and others lead in its place. These flags turn that off, for
 # scripts that count leaders, or send requests to a leader without looking it up again.
@@ -255,7 +253,7 @@ class Cluster:
         wait("the cluster to be whole again", whole, seconds, every=0.2)
 
 
-def wait(what: str, condition: Callable[[], T | None], seconds: float, every: float = 0.05) -> T:
+def wait[T](what: str, condition: Callable[[], T | None], seconds: float, every: float = 0.05) -> T:
     """Polls `condition` and returns its first true result; raises TimeoutError after `seconds`, or later on a busy machine."""
     seconds = patience(seconds)
     until = time.monotonic() + seconds

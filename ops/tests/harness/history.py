@@ -24,7 +24,7 @@ class History:
         self.open: dict[tuple[int, int], list[Row]] = defaultdict(list)
         self.markers = 0
 
-    def update(self) -> "History":
+    def update(self) -> History:
         for batch in self.wire.batches(self.topic, self.next):
             self.next[batch.partition] = batch.last_offset + 1
             producer = batch.partition, batch.producer_id

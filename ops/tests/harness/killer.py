@@ -1,6 +1,4 @@
 """Kills one node while several clients produce at the same time."""
-from __future__ import annotations
-
 import threading
 import time
 from typing import TYPE_CHECKING, Any

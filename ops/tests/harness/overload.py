@@ -81,7 +81,7 @@ def produce_latencies(bootstrap: str, topic: str, seconds: int, rate: int) -> li
     return sorted(latencies)
 
 
-def loris(address: Address, count: int, ready: "Queue[tuple[str, int]]", stop: Event) -> None:
+def loris(address: Address, count: int, ready: Queue[tuple[str, int]], stop: Event) -> None:
     """Holds `count` connections that each send one byte of a request per second; replaces those that the broker closes."""
     connections = dict.fromkeys(open_connections(address, count), 0)
     closed = 0
@@ -117,7 +117,7 @@ def loris(address: Address, count: int, ready: "Queue[tuple[str, int]]", stop: E
     ready.put(("loris, closed by the broker", closed))
 
 
-def garbage(address: Address, rate: int, seed: int, ready: "Queue[tuple[str, int]]", stop: Event) -> None:
+def garbage(address: Address, rate: int, seed: int, ready: Queue[tuple[str, int]], stop: Event) -> None:
     """Sends `rate` frames of random bytes per second, with correct, excessive and negative lengths."""
     draw, sent = random.Random(seed), 0
     connection: socket.socket | None = None

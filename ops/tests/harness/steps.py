@@ -59,7 +59,7 @@ class Run:
         self.cluster.cli("topic", "create", topic, "--partitions", str(PARTITIONS), "--replication", str(REPLICAS))
         return topic
 
-    def join(self, topic: str, group: str, protocol: str, **more: Any) -> "Member":
+    def join(self, topic: str, group: str, protocol: str, **more: Any) -> Member:
         member = Member(self, topic, group)
         member.driver.ask("join", timeout=180, topic=topic, group=group, protocol=protocol, file=str(member.file), **more)
         return member

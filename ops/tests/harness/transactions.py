@@ -1,6 +1,4 @@
 """The steps of the matrix that use transactions. `History` judges their results by the markers in the logs."""
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterable

@@ -10,9 +10,8 @@ import ssl
 import struct
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-T = TypeVar("T")
 Address = tuple[str, int]
 
 
@@ -155,7 +154,7 @@ class Cluster:
             return leaders
         raise Refused(f"no broker answers: {why}")
 
-    def _each(self, topic: str, ask: Callable[[Connection, int], T], seconds: float = 30) -> dict[int, T]:
+    def _each[T](self, topic: str, ask: Callable[[Connection, int], T], seconds: float = 30) -> dict[int, T]:
         """Calls `ask(connection, partition)` for every partition, and tries again while leaders move."""
         until = time.monotonic() + seconds
         while True:

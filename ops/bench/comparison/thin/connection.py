@@ -54,7 +54,7 @@ class Connection:
             self._socket.sendall(batch)
         self._sent += 1
 
-    def receive(self) -> "Response":
+    def receive(self) -> Response:
         """The response to the oldest request in flight. The next call overwrites it."""
         length = int.from_bytes(self._read(4), "big")
         if length > RESPONSE_BYTES_MAX:

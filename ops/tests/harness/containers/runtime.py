@@ -48,13 +48,13 @@ class Image:
     config: dict[str, Any]
 
     @staticmethod
-    def build(program: Path, work: Path) -> "Image":
+    def build(program: Path, work: Path) -> Image:
         """Builds the image with ops/package/image, and unpacks the archive."""
         built = subprocess.run([ROOT / "ops/package/image", program, work], stdout=subprocess.PIPE, text=True, check=True)
         return Image.unpack(Path(built.stdout.strip()), work)
 
     @staticmethod
-    def unpack(path: Path, work: Path) -> "Image":
+    def unpack(path: Path, work: Path) -> Image:
         with tarfile.open(path) as archive:
             def read(name: str) -> bytes:
                 member = archive.extractfile(name)
@@ -68,11 +68,11 @@ class Image:
                 subprocess.run(["tar", "--extract", "--numeric-owner", "--directory", image.root], input=read(layer), check=True)
         return image
 
-    def copy(self, root: Path) -> "Image":
+    def copy(self, root: Path) -> Image:
         subprocess.run(["cp", "--archive", "--link", self.root, root], check=True)
         return Image(root, self.config)
 
-    def with_program(self, name: str) -> "Image":
+    def with_program(self, name: str) -> Image:
         """Another image that also has a program of this machine."""
         image, program = self.copy(self.root.with_name(f"image-{name}")), shutil.which(name)
         assert program, f"{name} is missing"

@@ -42,10 +42,10 @@ class Field:
     kind: str
     name: str = ""
     usual: bytes = b""
-    parts: list["Field"] = field(default_factory=list)
+    parts: list[Field] = field(default_factory=list)
     wire: str = ""
 
-    def walk(self, above: str = "") -> Iterator[tuple[str, "Field"]]:
+    def walk(self, above: str = "") -> Iterator[tuple[str, Field]]:
         path = f"{above}.{self.name}".strip(".")
         yield path, self
         for part in self.parts:

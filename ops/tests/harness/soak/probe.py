@@ -65,7 +65,7 @@ class Probe(CommandWorker):
         self.successes += 1
         recorder.complete(operation, OK, {})
 
-    def _use_cluster(self, attempt: "Attempt") -> None:
+    def _use_cluster(self, attempt: Attempt) -> None:
         self._bootstrap(attempt)
         for partition in EVENTS + ARCHIVE + JOBS:
             self._write_and_read(attempt, partition)
@@ -76,7 +76,7 @@ class Probe(CommandWorker):
         with doing(f"the group {name}"):
             attempt.commit_as_member(name, partition, offset + 1)
 
-    def _bootstrap(self, attempt: "Attempt") -> None:
+    def _bootstrap(self, attempt: Attempt) -> None:
         addresses = wire.Cluster(self.workload.cluster.bootstrap).bootstrap
         address = addresses[(self.successes + self.failed_bootstraps) % len(addresses)]
         try:
@@ -87,7 +87,7 @@ class Probe(CommandWorker):
             self.failed_bootstraps += 1
             raise
 
-    def _write_and_read(self, attempt: "Attempt", partition: str) -> None:
+    def _write_and_read(self, attempt: Attempt, partition: str) -> None:
         """The applications read these records too, so the history needs them."""
         number = next(self.values)
         name = f"a:0:{self.name}/{number}:0" if partition in JOBS else f"{self.name}:{number}"
