@@ -1,6 +1,4 @@
 """Fixtures for pytest that start a Strandline cluster, which a test can break on command."""
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import json

@@ -17,7 +17,7 @@ Version: {version}
 Summary: A replicated event-streaming broker for Kafka clients, with fixtures for pytest
 License: Apache-2.0
 Classifier: Framework :: Pytest
-Requires-Python: >=3.9
+Requires-Python: >=3.14
 Requires-Dist: pytest>=7
 """
 # Libraries that a manylinux wheel may expect on each system.
