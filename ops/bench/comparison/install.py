@@ -14,9 +14,9 @@ SOURCES = Path(__file__).resolve().parent / "clients"
 STEPS = {
     "crowd": ["go", "build", "-o", "bin/", "."],
     "librdkafka": ["./build"],
-    "loopback": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "loopback.so", "loopback.c"],
+    "loopback": ["cc", "-std=gnu23", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "loopback.so", "loopback.c"],
     "nats": ["go", "build", "-o", "bin/", ".", "github.com/nats-io/nats-server/v2"],
-    "sick-node": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"],
+    "sick-node": ["cc", "-std=gnu23", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"],
 }
 # Clients that the tests use too.
 SHARED = {"go": GO, "rdkafka": RUST}

@@ -9,7 +9,7 @@ from ..namespaces import Network
 from ..script import ROOT
 
 RACKS = "abcab"
-SLOW_DISK = Ecosystem("sick-node", [["cc", "-O2", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"]],
+SLOW_DISK = Ecosystem("sick-node", [["cc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"]],
                       name="slow-disk", sources=ROOT / "ops/bench/comparison/clients")
 # The only settings that differ from the defaults, apart from addresses and certificates.
 FLAGS = [
