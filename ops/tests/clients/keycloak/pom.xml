@@ -11,7 +11,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <phase>package</phase>
@@ -23,7 +23,7 @@
                 <artifactItem>
                   <groupId>org.keycloak</groupId>
                   <artifactId>keycloak-quarkus-dist</artifactId>
-                  <version>26.7.3</version>
+                  <version>26.8.4</version>
                   <type>tar.gz</type>
                 </artifactItem>
               </artifactItems>
