@@ -23,7 +23,7 @@
                 <artifactItem>
                   <groupId>org.keycloak</groupId>
                   <artifactId>keycloak-quarkus-dist</artifactId>
-                  <version>26.8.4</version>
+                  <version>26.7.3</version>
                   <type>tar.gz</type>
                 </artifactItem>
               </artifactItems>

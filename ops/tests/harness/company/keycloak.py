@@ -14,7 +14,7 @@ from ..ports import free_ports
 from ..server import Server
 from ..speed import patience
 
-VERSION = "26.8.4"
+VERSION = "26.7.3"
 DISTRIBUTION = f"target/keycloak-{VERSION}"
 # Keycloak's support for SSSD would look for that service on the machine's D-Bus.
 BUILD = [f"{DISTRIBUTION}/bin/kc.sh", "build", "--db=dev-mem", "--spi-storage--sssd--enabled=false"]
