@@ -452,6 +452,41 @@ fn a_mirror_reads_large_progress_in_pages() {
 }
 
 #[test]
+fn a_dead_member_in_the_mirror_holds_up_a_switch_that_would_repeat_jobs() {
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        old.accept(2).await;
+        mirror(local, remote).await;
+        until(Some(2), async || new.start().await).await;
+        assert_eq!(heartbeat(local, 0).await, 0);
+        assert_eq!(old.accept(2).await, [2, 3]);
+        let mut options = Switch::default();
+        options.timeout = Duration::from_secs(10);
+        let refusal = new.links.switch(&old.links, LINK, &options).await.unwrap_err().to_string();
+        assert!(refusal.contains("share group 'g'"), "{refusal}");
+        assert_eq!(heartbeat(local, -1).await, 0);
+        new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
+        assert_eq!(new.accept(9).await, [4, 5]);
+    });
+}
+
+#[test]
+fn a_mirror_that_has_read_further_gets_the_results_of_the_primary() {
+    on_two_clusters(1, 1, async |local, remote| {
+        let (new, old) = jobs(local, remote).await;
+        old.accept(1).await;
+        mirror(local, remote).await;
+        until(Some(1), async || new.start().await).await;
+        assert_eq!(new.work(&[later(), later(), Outcome::Accept]).await, [1, 2, 3]);
+        assert_eq!(old.work(&[later(), Outcome::Accept]).await, [1, 2]);
+        new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
+        sleep(Duration::from_secs(61)).await;
+        let rest = new.accept(9).await;
+        assert!(rest.contains(&1) && !rest.contains(&2), "{rest:?}");
+    });
+}
+
+#[test]
 fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_then() {
     on_two_clusters(1, 1, async |local, remote| {
         let (new, old) = jobs(local, remote).await;
@@ -467,7 +502,7 @@ fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_th
         assert_eq!(new.accept(3).await, [0, 1, 2]);
         assert_eq!(heartbeat(local, 0).await, 0);
         old.reset(0).await;
-        assert!(new.lacks().await.contains("was reset or created in t-0 on only one cluster"));
+        assert!(new.lacks().await.contains("does not get the primary's progress in t-0"));
         new.links.pause(LINK).await.unwrap();
         sleep(ROUNDS).await;
         assert_eq!(heartbeat(local, -1).await, 0);

@@ -8,7 +8,7 @@
 //! | Local progress | Action of the link |
 //! |---|---|
 //! | none, or a copy | copies it, capped at the local high watermark; resets too, and deletions until the topic opens |
-//! | in a mirror, with another time of creation or reset than the primary's | copies it with that time, or reports the members that keep it out |
+//! | in a mirror, with another time of creation or reset than the primary's, or without some of its results | copies it with that time, or reports the members that keep it out |
 //! | made locally, and behind the remote progress | copies it while the topic is a copy; in an open topic it may be a reset, and stays |
 //! | made locally, with a higher start offset | raises the start offset in Kafka; a mirror sends nothing |
 //! | begun locally above the remote start offset | reports it: neither side has finished the records in between |
@@ -33,7 +33,7 @@ use strandline_record::{Offset, TopicPartition};
 pub enum Step {
     /// Store this progress locally.
     Copy(ShareCopy),
-    /// The primary's progress has begun anew, and local members keep it out.
+    /// Local members keep out the primary's progress, which has begun anew or has finished other records.
     AwaitMembers,
     /// Remove the local copy of the progress.
     Remove,
@@ -67,7 +67,8 @@ pub fn step(image: &Image, group: &str, tp: TopicPartition, remote: Option<&Shar
             sends.then_some(Step::Send { start, remote: None })
         };
     };
-    if remote.is_unrelated_to(progress) {
+    let lacks_results = is_mirror && topic.state.pulls() && would_repeat(&local, &remote.position);
+    if lacks_results || remote.is_unrelated_to(progress) {
         return Some(if is_free { Step::Copy(remote) } else { Step::AwaitMembers });
     }
     if progress.is_copied {
@@ -86,6 +87,29 @@ pub fn step(image: &Image, group: &str, tp: TopicPartition, remote: Option<&Shar
         return Some(Step::Report { first, remote: remote_start });
     }
     (sends && start > remote_start).then_some(Step::Send { start, remote: Some(remote_start) })
+}
+
+/// Whether workers at `local` could get a record that `remote` has finished.
+fn would_repeat(local: &SharePosition, remote: &SharePosition) -> bool {
+    if remote.cursor.next > local.cursor.next || remote.cursor.due > local.cursor.due {
+        return true;
+    }
+    // A dead record is not delivered again, and in a mirror it stays open until the switch.
+    let mut deliverable = local.open.iter().filter(|(_, state)| state.dead.is_none());
+    deliverable.any(|(range, _)| first_not_open(remote, range.start) < range.end.min(remote.cursor.next))
+}
+
+/// The first offset from `from` on that is in none of the open ranges.
+fn first_not_open(position: &SharePosition, from: Offset) -> Offset {
+    let skipped = position.open.partition_point(|(open, _)| open.end <= from);
+    let mut first = from;
+    for (open, _) in &position.open[skipped..] {
+        if open.start > first {
+            break;
+        }
+        first = open.end;
+    }
+    first
 }
 
 fn is_further(one: &SharePosition, other: &SharePosition) -> bool {

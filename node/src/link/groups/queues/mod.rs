@@ -258,8 +258,8 @@ impl Plan<'_> {
                         format!("has other progress in {topic}-{number} on the other cluster")
                     }
                     Step::AwaitMembers => format!(
-                        "was reset or created in {topic}-{number} on only one cluster; stop its members on \
-                         this one, so that it gets the primary's progress"
+                        "does not get the primary's progress in {topic}-{number} while it has members here; \
+                         stop them, and wait until their sessions have ended"
                     ),
                     Step::Send { start, .. } => {
                         format!("starts at offset {start} in {topic}-{number} only on this cluster")
