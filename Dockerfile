@@ -6,7 +6,7 @@
 
 # A Debian with Rust and a C compiler. The image keeps only its C library, its certificates and BusyBox.
 # Unless it has mdBook 0.5, the build compiles that tool for the manual, even with PROGRAM.
-ARG BASE=docker.io/library/rust:1.95-slim-bookworm
+ARG BASE=docker.io/library/rust:1.100-slim-bookworm
 
 FROM ${BASE} AS tools
 RUN command -v busybox || { apt-get update && apt-get install --yes --no-install-recommends busybox-static; }

@@ -3,7 +3,6 @@
 use crate::common::fuzz_client::request_frame;
 use crate::common::wire::{Wire, batch, built};
 use crate::common::{cluster, on_one_node};
-use crate::kafka_share::split_lock;
 use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -564,12 +563,6 @@ fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
 
 /// Decodes the whole response to a request with this key, and returns its correlation id.
 fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
-    // `kafka-protocol` lacks these versions. Only partitions have a lag, and the smallest request names none.
-    let (version, response) = match (key, version) {
-        (ApiKey::ShareAcknowledge, 2) => (1, split_lock(&response).0),
-        (ApiKey::ShareFetch, 2) | (ApiKey::DescribeShareGroupOffsets, 1) => (version - 1, response),
-        _ => (version, response),
-    };
     macro_rules! decode_as {
         ($($request:ident),*) => {
             match key as i16 {

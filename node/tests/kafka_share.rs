@@ -35,13 +35,13 @@ pub const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 /// First offset, last offset and types of each batch.
 type Batches<'a> = &'a [(i64, i64, &'a [i8])];
 
-/// Sends a request one version above that of `kafka-protocol`, with `fields` at byte `at` of its body.
+/// Sends a request of the newest version: one of the version before, with `fields` at byte `at` of its body.
 pub async fn ask_newer<Q: Request>(wire: &mut Wire, request: &Q, at: usize, fields: &[u8]) -> Bytes {
-    let mut body = Vec::new();
-    request.encode(&mut body, Q::VERSIONS.max).unwrap();
-    body.splice(at..at, fields.iter().copied());
     let served = SUPPORTED_APIS.iter().find(|served| served.key as i16 == Q::KEY).unwrap();
-    wire.stream.write_all(&request_frame(served, Q::VERSIONS.max + 1, &body)).await.unwrap();
+    let mut body = Vec::new();
+    request.encode(&mut body, served.max - 1).unwrap();
+    body.splice(at..at, fields.iter().copied());
+    wire.stream.write_all(&request_frame(served, served.max, &body)).await.unwrap();
     wire.frame().await.unwrap()
 }
 

@@ -81,7 +81,10 @@ fn an_end_can_be_repeated_but_not_reversed_and_may_be_empty() {
             assert_eq!(again.producer_epoch, if flow == Explicit { -1 } else { 2 });
             assert_eq!(producer.wire.ask(version, &abort).await.error_code, InvalidTxnState.code());
             // A transaction whose only request was refused can still be aborted.
-            let stranger = producer.offset_request(1).with_generation_id(3).with_member_id(text("nobody"));
+            let stranger = producer
+                .offset_request(1)
+                .with_generation_id_or_member_epoch(3)
+                .with_member_id(text("nobody"));
             assert_eq!(producer.commit_offsets(&stranger).await, IllegalGeneration.code());
             producer.end(false).await;
         });
@@ -293,8 +296,10 @@ fn offsets_count_only_for_the_present_members_of_a_classic_group() {
                 // Producers from before KIP-447 name no member.
                 ("", None, -1, 0),
             ] {
-                let request =
-                    producer.offset_request(7).with_member_id(text(member)).with_generation_id(generation);
+                let request = producer
+                    .offset_request(7)
+                    .with_member_id(text(member))
+                    .with_generation_id_or_member_epoch(generation);
                 let request = request.with_group_instance_id(instance.map(text));
                 assert_eq!(
                     producer.commit_offsets(&request).await,
@@ -325,8 +330,10 @@ fn a_stale_member_epoch_has_the_code_that_producers_know() {
                 ("m", epoch - 1, IllegalGeneration.code()),
                 ("n", epoch, UnknownMemberId.code()),
             ] {
-                let request =
-                    producer.offset_request(7).with_member_id(text(member)).with_generation_id(epoch);
+                let request = producer
+                    .offset_request(7)
+                    .with_member_id(text(member))
+                    .with_generation_id_or_member_epoch(epoch);
                 assert_eq!(producer.commit_offsets(&request).await, code, "{member} {epoch}");
             }
             producer.end(true).await;

@@ -125,12 +125,12 @@ fn batches_that_add_their_partition_stay_in_order_and_a_late_one_opens_nothing()
             for sequence in 0..3 {
                 wire.send(IMPLICIT, &request(&producer, sequence)).await;
             }
-            for _ in 0..3 {
+            for offset in log.len()..log.len() + 3 {
                 let (_, response) = wire.receive::<ProduceRequest>(IMPLICIT).await;
                 let result = produced(&response).unwrap();
-                assert_eq!((result.error_code, result.base_offset), (0, log.len() as i64));
-                log.push(DATA);
+                assert_eq!((result.error_code, result.base_offset), (0, offset as i64));
             }
+            log.extend([DATA; 3]);
             producer.end(outcome == Committed).await;
             log.push(Some(outcome));
         }

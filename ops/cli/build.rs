@@ -7,6 +7,8 @@
 #![allow(clippy::disallowed_methods, reason = "runs at build time")]
 
 use std::process::Command;
+// Only for its features: see the table of dependencies in the workspace's manifest.
+use syn as _;
 
 /// File in published crates with the commit that they were made from.
 const PACKAGED: &str = ".cargo_vcs_info.json";

@@ -502,9 +502,9 @@ impl SentRequests {
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_extend(message, Vec::<u8>::with_capacity(USUAL_BYTES))
-        .expect("Raft's messages can be encoded")
-        .into()
+    let mut bytes = Vec::<u8>::with_capacity(USUAL_BYTES);
+    postcard::to_extend(message, &mut bytes).expect("Raft's messages can be encoded");
+    bytes.into()
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Rpc> {

@@ -46,7 +46,7 @@ fn entry(count: u32, parts: &[&Bytes]) -> Proposal {
     assert_eq!(empty.pop(), Some(0), "an empty list ends with its length, 0");
     let mut bytes = BytesMut::with_capacity(empty.len() + 5 + parts.iter().map(|p| p.len()).sum::<usize>());
     bytes.extend_from_slice(&empty);
-    bytes.extend_from_slice(&postcard::to_stdvec(&count).expect("a number can be encoded"));
+    bytes.extend_from_slice(&postcard::to_vec(&count).expect("a number can be encoded"));
     parts.iter().for_each(|part| bytes.extend_from_slice(part));
     Proposal(bytes.freeze())
 }

@@ -86,7 +86,7 @@ impl Service {
         if !message.from_address.is_empty() && self.inner.comparison.has_loss() {
             self.inner.peers.learn_address(message.from, &message.from_address);
         }
-        postcard::from_bytes(&message.body).map_err(|e| Status::invalid_argument(e.to_string()))
+        postcard::from_bytes(&message.body).map_err(|e| Status::invalid_argument(format!("{e:?}")))
     }
 
     /// Decodes a request with entries, or without, that may reach Raft.
@@ -278,7 +278,7 @@ impl Raft for Service {
         let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("no chunks"))?;
         self.check(first.to)?;
         let (vote, meta, total): (Vote, SnapshotMeta, u64) =
-            postcard::from_bytes(&first.header).map_err(|e| Status::invalid_argument(e.to_string()))?;
+            postcard::from_bytes(&first.header).map_err(|e| Status::invalid_argument(format!("{e:?}")))?;
         self.inner.comparison.check_leader().map_err(Status::failed_precondition)?;
         self.inner.join_barrier.check_leader(&vote).map_err(Status::failed_precondition)?;
         check_size(total).map_err(Status::resource_exhausted)?;

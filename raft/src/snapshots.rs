@@ -152,7 +152,7 @@ pub fn check_size(bytes: u64) -> Result<(), String> {
 }
 
 fn encode(meta: &SnapshotMeta, image: &[u8]) -> Vec<u8> {
-    let meta = postcard::to_stdvec(meta).expect("snapshot metadata can be encoded");
+    let meta = postcard::to_vec(meta).expect("snapshot metadata can be encoded");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + meta.len() + image.len());
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&VERSION.to_le_bytes());
@@ -182,7 +182,7 @@ fn decode(bytes: Vec<u8>) -> Result<(SnapshotMeta, Bytes), String> {
     if u32_at(24) != crc32c(&[body]) {
         return Err("the checksum does not match".to_owned());
     }
-    let meta = postcard::from_bytes(&body[..meta_bytes]).map_err(|e| e.to_string())?;
+    let meta = postcard::from_bytes(&body[..meta_bytes]).map_err(|e| format!("{e:?}"))?;
     Ok((meta, Bytes::from(bytes).slice(HEADER_BYTES + meta_bytes..)))
 }
 

@@ -164,7 +164,8 @@ fn encode(known: &HighWatermarks) -> Vec<u8> {
 
 fn decode(bytes: &[u8]) -> HighWatermarks {
     let mut known = HighWatermarks::new();
-    for (tp, found) in bytes.chunks_exact(BLOCK).filter_map(decode_block).flatten() {
+    let (blocks, _) = bytes.as_chunks::<BLOCK>();
+    for (tp, found) in blocks.iter().filter_map(decode_block).flatten() {
         // After a power loss, the file may mix blocks of several saves.
         let newest = known.entry(tp).or_insert(found);
         *newest = found.max(*newest);
@@ -172,17 +173,18 @@ fn decode(bytes: &[u8]) -> HighWatermarks {
     known
 }
 
-fn decode_block(block: &[u8]) -> Option<Vec<(TopicPartition, KnownHighWatermark)>> {
+fn decode_block(block: &[u8; BLOCK]) -> Option<Vec<(TopicPartition, KnownHighWatermark)>> {
     let (crc, body) = block.strip_prefix(MAGIC)?.split_first_chunk::<4>()?;
     let count = u32::from_le_bytes(*body.first_chunk::<4>()?) as usize;
     let body = body.get(..4 + count.min(ENTRIES_MAX + 1) * ENTRY)?;
     if crc32c(body) != u32::from_le_bytes(*crc) {
         return None;
     }
-    body[4..].chunks_exact(ENTRY).map(decode_entry).collect()
+    let (entries, _) = body[4..].as_chunks::<ENTRY>();
+    entries.iter().map(decode_entry).collect()
 }
 
-fn decode_entry(bytes: &[u8]) -> Option<(TopicPartition, KnownHighWatermark)> {
+fn decode_entry(bytes: &[u8; ENTRY]) -> Option<(TopicPartition, KnownHighWatermark)> {
     let (topic, rest) = bytes.split_first_chunk::<16>()?;
     let (partition, rest) = rest.split_first_chunk::<4>()?;
     let (epoch, offset) = rest.split_first_chunk::<4>()?;

@@ -176,9 +176,9 @@ pub fn write(
     let fields = (segment.number, index, segment.end, producers);
     let (magic, body) = match producers.map(|producers| &producers.transactions) {
         Some(transactions) if !transactions.is_empty() => {
-            (MAGIC_WITH_TRANSACTIONS, postcard::to_stdvec(&(fields, transactions)))
+            (MAGIC_WITH_TRANSACTIONS, postcard::to_vec(&(fields, transactions)))
         }
-        _ => (MAGIC, postcard::to_stdvec(&fields)),
+        _ => (MAGIC, postcard::to_vec(&fields)),
     };
     let body = body.map_err(io::Error::other)?;
     let file = disk.open(path, OpenMode::ReadWriteCreate)?;

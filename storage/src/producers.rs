@@ -562,7 +562,7 @@ mod tests {
 
     /// Serializes the state and reads it back, as a restarted process does with its index file.
     fn restarted(producers: &Producers, uptime_ms: i64) -> Producers {
-        let mut read: Producers = postcard::from_bytes(&postcard::to_stdvec(producers).unwrap()).unwrap();
+        let mut read: Producers = postcard::from_bytes(&postcard::to_vec(producers).unwrap()).unwrap();
         read.resume(uptime_ms);
         read
     }

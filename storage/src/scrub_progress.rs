@@ -48,7 +48,7 @@ impl Store {
         if lock.is_none() || progress == ScrubProgress::default() {
             return;
         }
-        let written = postcard::to_stdvec(&progress).map_err(io::Error::other).and_then(|body| {
+        let written = postcard::to_vec(&progress).map_err(io::Error::other).and_then(|body| {
             let bytes = [MAGIC.as_slice(), &crc32c(&body).to_le_bytes(), &body].concat();
             shared.disk.write_file_atomically(&shared.root.join(FILE), &bytes)
         });

@@ -84,7 +84,7 @@ fn proxies_of_environment() -> Proxies {
     let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
     // hyper applies `*` only to names, and not to IP addresses.
     if exempt.split(',').any(|host| host.trim() == "*") {
-        return Proxies::builder().build();
+        return Proxies::builder().build_lossy();
     }
     Proxies::from_env()
 }

@@ -37,7 +37,7 @@ impl Network {
             proxies: Proxies::builder()
                 .all(format!("http://me:hunter2@{proxy}:3128"))
                 .no("exempt.test")
-                .build(),
+                .build_lossy(),
             dial: Arc::new(move |address| network.clone().dial(address).boxed()),
             ..Options::trusting(authorities(vec![self.certificate.clone()]).unwrap())
         }

@@ -507,7 +507,7 @@ mod tests {
         let rules = RulesConfig { id_fields: Some(vec!["id".into()]), ..RulesConfig::default() };
         let rules = Rules::compile(rules).unwrap();
         for field in ["client", "metric", "id"] {
-            let [one, other] = [b'\xe9', b'\xe8'].map(|letter| {
+            let [one, other] = b"\xe9\xe8".map(|letter| {
                 let value = [format!("{{\"ts\":0,\"{field}\":\"caf").as_bytes(), &[letter], b"\"}"].concat();
                 read(&record(value.into(), 0), &rules)
             });

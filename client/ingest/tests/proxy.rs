@@ -24,7 +24,7 @@ async fn start_proxy(url: &str) -> Proxy {
     let sent: Arc<std::sync::Mutex<Vec<Vec<u8>>>> = Arc::default();
     let all = sent.clone();
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..usize::MAX {
             let (store, _) = listener.accept().await.unwrap();
             let server = tokio::net::TcpStream::connect(&server).await.unwrap();
             all.lock().unwrap().push(Vec::new());

@@ -6,7 +6,7 @@ use csv::{ReaderBuilder, StringRecord};
 use std::cmp::{Ordering, Reverse};
 
 /// Separators that a table may have without naming one.
-pub(super) const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
+pub(super) const SEPARATORS: [u8; 3] = *b",;\t";
 
 /// The message for a line that is no header. `above` has the lines before it.
 pub(super) fn no_header(above: &[u8], line: &[u8]) -> String {

@@ -114,7 +114,7 @@ impl Memory {
 
     fn take(&self, bytes: usize) -> bool {
         self.free_bytes
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |free| free.checked_sub(bytes))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |free| free.checked_sub(bytes))
             .is_ok()
     }
 

@@ -311,7 +311,19 @@ impl ConfigValue for Vec<Assignor> {
     }
 }
 
-/// Optional values. Empty text is `None`.
+/// Empty text is `None`. `what` names the kind of value in an error.
+fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: &str, what: &str) -> Result<Option<T>, String> {
+    let text = text.trim();
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|error: T::Err| {
+        let why = error.to_string();
+        if why.contains('`') { why } else { format!("`{text}` is not {what}: {why}") }
+    })
+}
+
+/// Optional values.
 macro_rules! optional {
     ($($ty:ty, $kind:literal, $allowed:literal, $what:literal);+ $(;)?) => {$(
         impl ConfigValue for Option<$ty> {
@@ -322,14 +334,7 @@ macro_rules! optional {
                 $allowed
             }
             fn parse(text: &str, _: Unit) -> Result<Self, String> {
-                let text = text.trim();
-                if text.is_empty() {
-                    return Ok(None);
-                }
-                text.parse::<$ty>().map(Some).map_err(|error| {
-                    let why = error.to_string();
-                    if why.contains('`') { why } else { format!("`{text}` is not {}: {why}", $what) }
-                })
+                parse_optional(text, $what)
             }
             fn render(&self, _: Unit) -> String {
                 self.as_ref().map(ToString::to_string).unwrap_or_default()

@@ -142,7 +142,7 @@ pub async fn step(
     let until = Instant::now() + STEP_TIME;
     while verifier.response.different_offset.is_none() {
         if verifier.response.bytes >= STEP_BYTES || Instant::now() >= until {
-            verifier.response.cursor = postcard::to_stdvec(&cursor).expect("integers can be encoded").into();
+            verifier.response.cursor = postcard::to_vec(&cursor).expect("integers can be encoded").into();
             break;
         }
         if cursor.position < cursor.end {

@@ -74,7 +74,7 @@ fn milliseconds(text: &str) -> Option<i64> {
         // Times without a time zone are in UTC. A date alone means its midnight.
         Err(_) => {
             let civil: jiff::civil::DateTime = text.parse().ok()?;
-            civil.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp()
+            civil.to_zoned_datetime(jiff::tz::TimeZone::UTC).ok()?.timestamp()
         }
     };
     Some(time.as_millisecond()).filter(|ms| *ms >= 0)

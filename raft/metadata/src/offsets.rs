@@ -353,8 +353,8 @@ mod tests {
         let groups: BTreeSet<&Arc<str>> = model.keys().map(|(group, _)| group).collect();
         assert!(image.groups_with_offsets().eq(groups));
 
-        let encoded = postcard::to_stdvec(model).unwrap();
-        assert_eq!(postcard::to_stdvec(&image.offsets).unwrap(), encoded);
+        let encoded = postcard::to_vec(model).unwrap();
+        assert_eq!(postcard::to_vec(&image.offsets).unwrap(), encoded);
         assert_eq!(postcard::from_bytes::<Offsets>(&encoded).unwrap(), image.offsets);
     }
 

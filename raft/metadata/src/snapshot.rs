@@ -196,24 +196,23 @@ fn set_assigned_at(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError>
 }
 
 fn part<T: Serialize + Default + PartialEq>(value: &T) -> Option<Vec<u8>> {
-    (*value != T::default()).then(|| postcard::to_stdvec(value).expect("an image can be encoded"))
+    (*value != T::default()).then(|| postcard::to_vec(value).expect("an image can be encoded"))
 }
 
 fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SnapshotError> {
     let (value, rest) =
-        postcard::take_from_bytes(bytes).map_err(|error| SnapshotError::Decode(error.to_string()))?;
+        postcard::take_from_bytes(bytes).map_err(|error| SnapshotError::Decode(format!("{error:?}")))?;
     if rest.is_empty() { Ok(value) } else { Err(SnapshotError::Length) }
 }
 
 pub fn encode(image: &Image) -> Vec<u8> {
-    let header = vec![0; HEADER_BYTES];
-    let mut bytes =
-        postcard::to_extend(image, header).expect("an image has no value that postcard cannot encode");
+    let mut bytes = vec![0; HEADER_BYTES];
+    postcard::to_extend(image, &mut bytes).expect("an image has no value that postcard cannot encode");
     let mut version = VERSION;
     for (number, value) in parts(image).into_iter().chain(large_parts(image)) {
         if let Some(value) = value {
             version = VERSION_WITH_PARTS;
-            bytes = postcard::to_extend(&(number, value), bytes).expect("bytes can be encoded");
+            postcard::to_extend(&(number, value), &mut bytes).expect("bytes can be encoded");
         }
     }
     let length = (bytes.len() - HEADER_BYTES) as u64;
@@ -245,10 +244,10 @@ pub fn decode(bytes: &[u8]) -> Result<Image, SnapshotError> {
         return Err(SnapshotError::Checksum);
     }
     let (mut image, mut rest): (Image, &[u8]) =
-        postcard::take_from_bytes(body).map_err(|e| SnapshotError::Decode(e.to_string()))?;
+        postcard::take_from_bytes(body).map_err(|e| SnapshotError::Decode(format!("{e:?}")))?;
     while version == VERSION_WITH_PARTS && !rest.is_empty() {
         let ((number, value), behind): ((u32, &[u8]), _) =
-            postcard::take_from_bytes(rest).map_err(|e| SnapshotError::Decode(e.to_string()))?;
+            postcard::take_from_bytes(rest).map_err(|e| SnapshotError::Decode(format!("{e:?}")))?;
         set_part(&mut image, number, value)?;
         rest = behind;
     }

@@ -359,8 +359,8 @@ fn commands_and_snapshots_of_version_7_keep_their_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found = [
         hex(commands.iter().flat_map(Command::encode).collect()),
-        hex(postcard::to_stdvec(&world.image.links).unwrap()),
-        hex(postcard::to_stdvec(&last).unwrap()),
+        hex(postcard::to_vec(&world.image.links).unwrap()),
+        hex(postcard::to_vec(&last).unwrap()),
     ];
     let agreed = [
         "2f036f6c640005746865726501086f6c643a3930393200010001016301016b0101010101750170000000000000000000\

@@ -121,10 +121,9 @@ pub fn encode_record(record: &Record) -> Vec<u8> {
 /// Encodes any value like a record.
 pub fn seal<T: Serialize>(record: &T) -> Vec<u8> {
     // Most records fit, so the buffer seldom grows.
-    let mut header = Vec::<u8>::with_capacity(256);
-    header.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
-    let mut bytes =
-        postcard::to_extend(record, header).expect("a record has no value that postcard cannot encode");
+    let mut bytes = Vec::<u8>::with_capacity(256);
+    bytes.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
+    postcard::to_extend(record, &mut bytes).expect("a record has no value that postcard cannot encode");
     let length = u32::try_from(bytes.len() - RECORD_HEADER_BYTES).expect("commands are bounded");
     let checksum = crc32c(&[&bytes[RECORD_HEADER_BYTES..]]);
     bytes[..4].copy_from_slice(&length.to_le_bytes());
@@ -150,7 +149,7 @@ fn decode_sealed<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, usize)> {
     if u32_at(header, 4) != crc32c(&[body]) {
         return Err(bad("checksum mismatch"));
     }
-    let record = postcard::from_bytes(body).map_err(|e| bad(&e.to_string()))?;
+    let record = postcard::from_bytes(body).map_err(|e| bad(&format!("{e:?}")))?;
     Ok((record, end))
 }
 

@@ -464,7 +464,7 @@ fn text(bytes: &[u8]) -> io::Result<&str> {
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("the image has no value that postcard cannot encode")
+    postcard::to_vec(value).expect("the image has no value that postcard cannot encode")
 }
 
 fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {

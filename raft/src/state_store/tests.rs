@@ -446,7 +446,7 @@ fn former_members_that_an_earlier_build_stored_as_a_whole_are_kept() {
     store.write(&stored(&image), &Delta { full: true, ..Delta::default() }).unwrap();
     drop(store);
     image.former_members.insert_mut(tp(TopicId(CLUSTER), 0), [BrokerId(1)].into());
-    put(&path, b"x\0\0\0\x02", &postcard::to_stdvec(&image.former_members).unwrap());
+    put(&path, b"x\0\0\0\x02", &postcard::to_vec(&image.former_members).unwrap());
     remove_checksum(&path);
     // The second time from the store that this build has written.
     for _ in 0..2 {

@@ -334,7 +334,7 @@ impl Replication {
         replica.flushed = replica.log.end();
         replica.high_watermark = replica.log.start();
         replica.high_watermark_epoch = 0;
-        replica.saved = Some((saved.min(replica.log.end()), epoch)).filter(|_| saved > replica.log.start());
+        replica.saved = (saved > replica.log.start()).then_some((saved.min(replica.log.end()), epoch));
         replica.led_until = 0;
         replica.leave_role();
         // Responses to the broker are lost with its connections. Its requests may still arrive.

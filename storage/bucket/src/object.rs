@@ -173,7 +173,8 @@ impl Header {
         if version != VERSION {
             return Err(damage(format!("it has version {version}, not {VERSION}; use a newer release")));
         }
-        let mut header: Header = postcard::from_bytes(&bytes[AT_FIELDS..]).map_err(damage)?;
+        let mut header: Header =
+            postcard::from_bytes(&bytes[AT_FIELDS..]).map_err(|error| damage(format!("{error:?}")))?;
         let mut base = header.base;
         let mut size = 0;
         for block in &mut header.blocks {
@@ -199,8 +200,8 @@ impl Header {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let prefix = [*MAGIC, [0; 4], VERSION.to_be_bytes(), [0; 4]].concat();
-        let mut bytes = postcard::to_extend(self, prefix).expect("all fields have a known length");
+        let mut bytes = [*MAGIC, [0; 4], VERSION.to_be_bytes(), [0; 4]].concat();
+        postcard::to_extend(self, &mut bytes).expect("all fields have a known length");
         let size = bytes.len() as u32;
         bytes[AT_SIZE..AT_FIELDS].copy_from_slice(&size.to_be_bytes());
         let crc = crc32c(&bytes[AT_VERSION..]);

@@ -43,24 +43,42 @@ macro_rules! id {
     };
 }
 
-id!(/// Position of a record in its partition, counted from 0. As an end it is exclusive.
-    Offset(i64));
-id!(/// Partition leader epoch (KIP-101): +1 at every election.
-    LeaderEpoch(i32));
-id!(/// Partition epoch (KIP-497): +1 at every agreed change of the partition.
-    PartitionEpoch(i32));
-id!(/// A node of the cluster.
-    BrokerId(u64));
-id!(/// One registration of a broker: the Raft index at which it registered (KIP-903).
-    BrokerEpoch(u64));
-id!(/// Number of a partition within its topic, counted from 0.
-    PartitionId(i32));
-id!(/// Generation of a consumer group: +1 at every completed rebalance.
-    Generation(i32));
-id!(/// Idempotent producer's id (KIP-98).
-    ProducerId(i64));
-id!(/// Incarnation of an idempotent producer (KIP-98, KIP-360).
-    ProducerEpoch(i16));
+id!(
+    /// Position of a record in its partition, counted from 0. As an end it is exclusive.
+    Offset(i64)
+);
+id!(
+    /// Partition leader epoch (KIP-101): +1 at every election.
+    LeaderEpoch(i32)
+);
+id!(
+    /// Partition epoch (KIP-497): +1 at every agreed change of the partition.
+    PartitionEpoch(i32)
+);
+id!(
+    /// A node of the cluster.
+    BrokerId(u64)
+);
+id!(
+    /// One registration of a broker: the Raft index at which it registered (KIP-903).
+    BrokerEpoch(u64)
+);
+id!(
+    /// Number of a partition within its topic, counted from 0.
+    PartitionId(i32)
+);
+id!(
+    /// Generation of a consumer group: +1 at every completed rebalance.
+    Generation(i32)
+);
+id!(
+    /// Idempotent producer's id (KIP-98).
+    ProducerId(i64)
+);
+id!(
+    /// Incarnation of an idempotent producer (KIP-98, KIP-360).
+    ProducerEpoch(i16)
+);
 
 impl Offset {
     pub const ZERO: Offset = Offset(0);

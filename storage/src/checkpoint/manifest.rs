@@ -88,10 +88,10 @@ impl Manifest {
                 damage.insert(log.tp, &log.damage);
             }
         }
-        let mut body = postcard::to_stdvec(&(self, &compacted)).map_err(io::Error::other)?;
+        let mut body = postcard::to_vec(&(self, &compacted)).map_err(io::Error::other)?;
         if let Some(from_ms) = self.timestamps_count_from_ms {
             let later_parts = (from_ms, &additions, &transactional, &damage);
-            body = postcard::to_extend(&later_parts, body).map_err(io::Error::other)?;
+            postcard::to_extend(&later_parts, &mut body).map_err(io::Error::other)?;
         }
         let magic = if transactional.is_empty() { MAGIC } else { MAGIC_WITH_TRANSACTIONS };
         Ok([magic.as_slice(), &crc32c(&body).to_le_bytes(), &body].concat())
@@ -105,7 +105,7 @@ impl Manifest {
             return Err("the checksum does not match".to_owned());
         }
         let (mut manifest, mut rest): (Manifest, &[u8]) =
-            postcard::take_from_bytes(body).map_err(|error| error.to_string())?;
+            postcard::take_from_bytes(body).map_err(|error| format!("{error:?}"))?;
         let compacted: BTreeMap<TopicPartition, Offset> = take_part(&mut rest)?.unwrap_or_default();
         manifest.timestamps_count_from_ms = take_part(&mut rest)?;
         let additions: Additions = take_part(&mut rest)?.unwrap_or_default();
@@ -144,7 +144,7 @@ fn take_part<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<Option<T>, String>
     if bytes.is_empty() {
         return Ok(None);
     }
-    let (part, after) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    let (part, after) = postcard::take_from_bytes(bytes).map_err(|error| format!("{error:?}"))?;
     *rest = after;
     Ok(Some(part))
 }

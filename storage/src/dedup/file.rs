@@ -103,7 +103,7 @@ fn decode(bytes: &[u8], setting: u128) -> Option<(Chunk, usize)> {
     let offset = |bytes, at| Offset(number(bytes, at) as i64);
     let from = offset(chunk, 16);
     let to = offset(chunk, 24);
-    let entries = chunk[HEADER..].chunks_exact(ENTRY);
+    let entries = chunk[HEADER..].as_chunks::<ENTRY>().0.iter();
     let entries: Vec<(Hash, Offset)> =
         entries.map(|entry| ([number(entry, 0), number(entry, 8)], offset(entry, 16))).collect();
     let ordered = entries.windows(2).all(|pair| pair[0].1 < pair[1].1);

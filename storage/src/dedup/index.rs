@@ -93,7 +93,7 @@ impl KeyBudget {
     /// Charges for up to `entries` entries, and returns for how many there was room.
     fn take(&self, entries: usize) -> usize {
         let more = |used: usize| Some(used + entries.min(self.max.saturating_sub(used)));
-        let before = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let before = self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         entries.min(self.max.saturating_sub(before.unwrap_or_else(|used| used)))
     }
 

@@ -72,7 +72,8 @@ impl Chunk {
     pub fn read_entries(&self, file: &dyn DiskFile) -> Option<Vec<(i64, Offset)>> {
         let Range { start, end } = self.entries;
         let bytes = file.read_vec_at((end - start) as usize, start).ok()?;
-        let entries = bytes.chunks_exact(ENTRY).map(|entry| (number(entry, 0), Offset(number(entry, 8))));
+        let (entries, _) = bytes.as_chunks::<ENTRY>();
+        let entries = entries.iter().map(|entry| (number(entry, 0), Offset(number(entry, 8))));
         (checksum(&bytes) == self.checksum).then(|| entries.collect())
     }
 }

@@ -210,7 +210,7 @@ pub fn encode_group<'a, 'b>(
     let (header, table) = head.split_at_mut(GROUP_HEADER_BYTES);
     let mut payload_bytes = 0;
     let mut version = WITHOUT_REFERENCES;
-    for ((entry, target), slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
+    for ((entry, target), slot) in entries.zip(table.as_chunks_mut::<ENTRY_BYTES>().0) {
         if file_number(&entry.op) >= file_numbers::COMPACTED {
             version = VERSION;
         }
@@ -344,13 +344,13 @@ pub fn decode_table(header: &GroupHeader, head: &[u8]) -> Option<Vec<TableEntry>
     if crc32c(&head[8..]) != header.crc {
         return None;
     }
-    let table = head[GROUP_HEADER_BYTES..].chunks_exact(ENTRY_BYTES);
-    let entries = table.map(decode_entry).collect::<Option<Vec<TableEntry>>>()?;
+    let (table, _) = head[GROUP_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
+    let entries = table.iter().map(decode_entry).collect::<Option<Vec<TableEntry>>>()?;
     let payload_bytes: u64 = entries.iter().map(|entry| entry.payload_bytes as u64).sum();
     if payload_bytes == header.payload_bytes { Some(entries) } else { None }
 }
 
-fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
+fn decode_entry(bytes: &[u8; ENTRY_BYTES]) -> Option<TableEntry> {
     let a = Offset(i64::from_le_bytes(field(bytes, 40)));
     let b = u32::from_le_bytes(field(bytes, 48));
     let mut number = [0; 8];

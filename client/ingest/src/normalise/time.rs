@@ -357,7 +357,7 @@ pub(super) fn compile_format(format: &str) -> Result<Vec<String>, String> {
         });
     }
     // 2024-01-15T10:30:00Z.
-    let sample = Timestamp::constant(1_705_314_600, 0).to_zoned(TimeZone::UTC);
+    let sample = Timestamp::constant(1_705_314_600, 0).to_zoned_datetime(TimeZone::UTC);
     let written = jiff::fmt::strtime::format(format, &sample).map_err(|error| error.to_string())?;
     if with_format(format, &written).is_none() {
         return Err(format!(

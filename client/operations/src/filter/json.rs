@@ -115,7 +115,7 @@ pub(super) fn escape(text: &[u8]) -> Option<(char, usize)> {
         b't' => '\t',
         same @ (b'"' | b'\\' | b'/') => char::from(same),
         _ => {
-            let units = text.chunks_exact(6).map_while(|unit| {
+            let units = text.as_chunks::<6>().0.iter().map_while(|unit| {
                 u16::from_str_radix(std::str::from_utf8(unit.strip_prefix(b"\\u")?).ok()?, 16).ok()
             });
             let character = char::decode_utf16(units).next()?.ok()?;

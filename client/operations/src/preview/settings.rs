@@ -211,7 +211,7 @@ async fn add_losses(
         preview.losses.push(rule.sentence(own.map(|own| distance(&log.starts, &own)), all, bytes));
     }
     // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
-    preview.count(&admin, checks, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
+    preview.count(&admin, checks, topic, Some(&log), (is_known && !compacts).then_some(&cuts)).await;
     if compacts {
         let (count, is_complete) = match checks.may(&admin, AclOperation::Read, &topic.name).await {
             true => compaction::superseded(client, &cuts, &log.ends).await,

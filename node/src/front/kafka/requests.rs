@@ -28,7 +28,7 @@ use kafka_protocol::protocol::VersionRange;
 use strandline_limits::RequestCost;
 use strandline_metadata::{AclOperation, ResourceType};
 
-/// The types of requests. Ours replace those of `kafka-protocol` that lack a version.
+/// The types of requests. Ours replace those of `kafka-protocol` with the same name.
 mod messages {
     pub(super) use crate::front::kafka::api::share::request::{
         DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
@@ -392,9 +392,7 @@ mod tests {
         assert!(SUPPORTED_APIS.is_sorted_by_key(|supported| supported.key as i16));
         for supported in SUPPORTED_APIS {
             let known = supported.key.valid_versions();
-            let by_hand = [ApiKey::ShareFetch, ApiKey::ShareAcknowledge, ApiKey::DescribeShareGroupOffsets];
-            let max = known.max + i16::from(by_hand.contains(&supported.key));
-            assert!(known.min <= supported.min && supported.max <= max, "{} {known:?}", supported.name);
+            assert!(known.min <= supported.min && supported.max <= known.max, "{} {known:?}", supported.name);
             for version in supported.min..=supported.max {
                 let flexible = supported.key.request_header_version(version) == 2;
                 assert_eq!(supported.is_flexible(version), flexible, "{} {version}", supported.name);

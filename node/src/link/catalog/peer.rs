@@ -13,6 +13,7 @@ use kafka_protocol::messages::DescribeConfigsRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use strandline_metadata::access::{UserCredentials, is_reserved};
 use strandline_metadata::links::{LinkNote, LinkRole};
@@ -23,6 +24,9 @@ use strandline_metadata::share::{GroupConfigs, ShareCopy};
 use strandline_metadata::version::ROLES_SINCE;
 use strandline_metadata::{Acl, Image};
 use strandline_record::TopicPartition;
+
+type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
 /// A response with texts of schemas ends with the one that passes this size.
 const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -162,18 +166,18 @@ impl ClusterState {
         response.map(|response| Self::decode(&response).map_err(invalid_response)).transpose()
     }
 
-    fn encode(mut self) -> postcard::Result<Vec<u8>> {
+    fn encode(mut self) -> Result<Vec<u8>, EncodeError> {
         let mut of_roles = RoleState { roles: std::mem::take(&mut self.roles), ..RoleState::default() };
         (of_roles.rules, self.rules) = self.rules.into_iter().partition(|(rule, ())| rule.role().is_some());
         (of_roles.notes, self.notes) = self.notes.into_iter().partition(|note| note.since() >= ROLES_SINCE);
-        let bytes = postcard::to_stdvec(&self)?;
-        if of_roles == RoleState::default() {
-            return Ok(bytes);
+        let mut bytes = postcard::to_vec(&self)?;
+        if of_roles != RoleState::default() {
+            postcard::to_extend(&of_roles, &mut bytes)?;
         }
-        postcard::to_extend(&of_roles, bytes)
+        Ok(bytes)
     }
 
-    fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut side, rest) = postcard::take_from_bytes::<Self>(bytes)?;
         if !rest.is_empty() {
             let RoleState { roles, rules, notes } = postcard::from_bytes(rest)?;
@@ -194,8 +198,8 @@ pub(super) async fn ask<A: DeserializeOwned>(
     postcard::from_bytes(&response).map(Some).map_err(invalid_response)
 }
 
-fn invalid_response(error: postcard::Error) -> Failure {
-    Failure::Lasting(format!("the other cluster's response is not valid: {error}"))
+fn invalid_response(error: DecodeError) -> Failure {
+    Failure::Lasting(format!("the other cluster's response is not valid: {error:?}"))
 }
 
 /// Like [`ask`], but leaves the response encoded.
@@ -205,7 +209,7 @@ pub(in crate::link) async fn exchange(
     peer_request: PeerRequest,
 ) -> Result<Option<Bytes>, RemoteError> {
     let asker = image.cluster_id.map(|id| id.to_string()).unwrap_or_default();
-    let peer_request = postcard::to_stdvec(&(asker, peer_request)).expect("a question can be encoded");
+    let peer_request = postcard::to_vec(&(asker, peer_request)).expect("a question can be encoded");
     let request = DescribeConfigsRequest::default().with_unknown_tagged_field(STATE_TAG, peer_request.into());
     let mut response = remote.call(Target::Any, 4..=4, &request).await?;
     let code = response.results.first().map_or(0, |result| result.error_code);
@@ -220,7 +224,7 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
     let (asker, peer_request): (&str, PeerRequest) = postcard::from_bytes(peer_request).ok()?;
     let link = image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
     let response = match peer_request {
-        PeerRequest::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
+        PeerRequest::Queues { only, after } => postcard::to_vec(&QueuesPage::of(image, link, only, after)),
         PeerRequest::Side { with_access } => {
             ClusterState { node, ..ClusterState::of(image, link, with_access) }.encode()
         }
@@ -230,7 +234,7 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
                 let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
                 !selects(link, name) && linked.is_none_or(|linked| linked.link != link.name)
             });
-            postcard::to_stdvec(&names)
+            postcard::to_vec(&names)
         }
         PeerRequest::Registry => {
             let registry = &image.registry;
@@ -239,7 +243,7 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
             let schemas: BTreeMap<_, _> =
                 registry.schemas().iter().map(|(key, schema)| (key, without_text(schema))).collect();
             // The encoding of a `Registry`, without building its indexes.
-            postcard::to_stdvec(&(schemas, registry.subjects(), registry.contexts()))
+            postcard::to_vec(&(schemas, registry.subjects(), registry.contexts()))
         }
         PeerRequest::Texts(wanted) => {
             let mut bytes = 0;
@@ -249,7 +253,7 @@ pub fn respond(image: &Image, node: i32, peer_request: &[u8]) -> Option<Bytes> {
                 bytes += schema.text.len();
                 Some(&schema.text)
             });
-            postcard::to_stdvec(&texts.collect::<Vec<_>>())
+            postcard::to_vec(&texts.collect::<Vec<_>>())
         }
     };
     response.ok().map(Bytes::from)
@@ -284,13 +288,13 @@ mod tests {
 
     #[test]
     fn a_release_without_roles_reads_the_same_side_as_if_there_were_none() {
-        let released = postcard::to_stdvec(&side(&["User:ann"])).unwrap();
+        let released = postcard::to_vec(&side(&["User:ann"])).unwrap();
         assert_eq!(side(&["User:ann"]).encode().unwrap(), released);
 
         let whole = side(&["User:ann", "Role:readers"]);
         let response = side(&["User:ann", "Role:readers"]).encode().unwrap();
         let as_released: ClusterState = postcard::from_bytes(&response).unwrap();
-        assert_eq!(postcard::to_stdvec(&as_released).unwrap(), released);
+        assert_eq!(postcard::to_vec(&as_released).unwrap(), released);
 
         let decoded = ClusterState::decode(&response).unwrap();
         assert!(decoded.roles == whole.roles && decoded.rules == whole.rules && decoded.notes == whole.notes);

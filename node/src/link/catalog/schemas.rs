@@ -115,7 +115,7 @@ async fn apply(round: &Round<'_>, mut steps: Vec<SchemaStep>) -> Result<(), Fail
     while !steps.is_empty() {
         let mut bytes = 0;
         let last = steps.iter().position(|step| {
-            bytes += postcard::to_stdvec(step).map_or(0, |encoded| encoded.len());
+            bytes += postcard::to_vec(step).map_or(0, |encoded| encoded.len());
             bytes >= COMMAND_BYTES
         });
         let rest = steps.split_off(last.map_or(steps.len(), |last| last + 1));

@@ -202,8 +202,7 @@ pub(super) fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeE
 }
 
 fn put<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) {
-    *bytes = postcard::to_extend(value, std::mem::take(bytes))
-        .expect("a command has no value that postcard cannot encode");
+    postcard::to_extend(value, bytes).expect("a command has no value that postcard cannot encode");
 }
 
 fn take<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), DecodeError> {

@@ -425,7 +425,7 @@ fn commands_of_version_5_keep_their_bytes() {
         Response::SchemasDeleted(vec![3]),
         Response::Rejected(Rejection::Registry(Refusal::Full { bytes: 4, max_bytes: 5 })),
     ];
-    assert_eq!(postcard::to_stdvec(&responses).unwrap(), bytes("08010209010307210d0405"));
+    assert_eq!(postcard::to_vec(&responses).unwrap(), bytes("08010209010307210d0405"));
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found = [
         hex(commands.iter().flat_map(Command::encode).collect()),
-        hex(postcard::to_stdvec(&responses).unwrap()),
+        hex(postcard::to_vec(&responses).unwrap()),
         hex(snapshot::encode(&image).split_off(RELEASED_SNAPSHOT.len() / 2)),
     ];
     let agreed = [
@@ -556,7 +556,7 @@ fn the_decisions_of_coordinators_of_version_14_keep_their_bytes() {
         Command::Coordinated { coordinator: BrokerId(2), group: "g".into(), seen: 3, command: inner };
     let agreed = bytes("46020167030f01");
     assert_eq!((command.required_version(), command.encode()), (MetadataVersion::V14, agreed.clone()));
-    assert_eq!(postcard::to_stdvec(&command).unwrap(), agreed, "its number is its position");
+    assert_eq!(postcard::to_vec(&command).unwrap(), agreed, "its number is its position");
     assert_eq!(Command::decode(&agreed), Ok(command));
 }
 
@@ -569,7 +569,7 @@ fn overload_needs_version_14_and_the_states_of_version_13_keep_their_bytes() {
         assert_eq!(command.required_version(), MetadataVersion::V14);
     }
     for (released, state) in [(None, SlowState::Returned), (Some(slowness), SlowState::Marked(slowness))] {
-        assert_eq!(postcard::to_stdvec(&released).unwrap(), postcard::to_stdvec(&state).unwrap());
+        assert_eq!(postcard::to_vec(&released).unwrap(), postcard::to_vec(&state).unwrap());
     }
 }
 
@@ -625,7 +625,7 @@ fn the_changes_of_roles_keep_their_bytes() {
         (LinkChange::Notes { add: vec![LinkNote::AccessRole("r".into())], remove: vec![] }, "01010c017200"),
     ] {
         assert_eq!(
-            (change.since(), postcard::to_stdvec(&change).unwrap()),
+            (change.since(), postcard::to_vec(&change).unwrap()),
             (MetadataVersion::V15, bytes(agreed))
         );
     }
@@ -634,7 +634,7 @@ fn the_changes_of_roles_keep_their_bytes() {
 #[test]
 fn released_responses_keep_their_bytes() {
     let released = bytes(RELEASED_RESPONSES);
-    assert_eq!(postcard::to_stdvec(&responses()).unwrap(), released);
+    assert_eq!(postcard::to_vec(&responses()).unwrap(), released);
     assert_eq!(postcard::from_bytes::<Vec<Response>>(&released), Ok(responses()));
 }
 

@@ -172,7 +172,7 @@ impl Link {
         {
             return invalid("a client certificate and its key must be given together".to_owned());
         }
-        if !postcard::to_stdvec(self).is_ok_and(|bytes| bytes.len() <= MAX_LINK_BYTES) {
+        if !postcard::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_LINK_BYTES) {
             return invalid(format!(
                 "a link has at most {} KiB with its certificates and filters; use a login file or patterns",
                 MAX_LINK_BYTES >> 10

@@ -31,7 +31,7 @@ impl AccessItem<'_> {
         let (kind, bytes) = match self {
             AccessItem::Credentials(user) => (0, user.as_bytes().to_vec()),
             AccessItem::Removal(user) => (1, user.as_bytes().to_vec()),
-            AccessItem::Rule(acl) => (2, postcard::to_stdvec(acl).expect("a rule can be encoded")),
+            AccessItem::Rule(acl) => (2, postcard::to_vec(acl).expect("a rule can be encoded")),
             AccessItem::Role(role) => (3, role.as_bytes().to_vec()),
             AccessItem::RoleRemoval(role) => (4, role.as_bytes().to_vec()),
         };

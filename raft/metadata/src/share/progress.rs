@@ -277,7 +277,7 @@ impl SharePosition {
 
     /// The bytes that the position has in a command, which never change.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a position can be encoded")
+        postcard::to_vec(self).expect("a position can be encoded")
     }
 
     /// Reads the result of [`SharePosition::encode`], and checks it.

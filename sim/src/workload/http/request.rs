@@ -71,7 +71,7 @@ impl GatewayConnection {
             Err(_) => Err(RequestError::NoResponse(format!("no answer within {RESPONSE_TIMEOUT:?}"))),
             Ok(Err(error)) => Err(RequestError::NoResponse(error.to_string())),
             Ok(Ok((status, body))) => {
-                self.open = Some(gateway).filter(|_| sent.elapsed() < SLOW);
+                self.open = (sent.elapsed() < SLOW).then_some(gateway);
                 let document = serde_json::from_slice(&body).unwrap_or_else(|error| {
                     panic!("a response {status} without valid JSON ({error}): {body:?}")
                 });

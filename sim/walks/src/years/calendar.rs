@@ -456,7 +456,7 @@ impl Calendar {
         }
         let any = self.rng.index(missing.len());
         let neediest = (0..missing.len()).filter(|rack| missing[*rack] > 0).max_by_key(|rack| missing[*rack]);
-        let rack = Some(neediest.unwrap_or(any)).filter(|_| !self.rng.one_in(6));
+        let rack = (!self.rng.one_in(6)).then_some(neediest.unwrap_or(any));
         let id = cluster.join(rack, self.disk_bytes());
         node_name(id, cluster)
     }

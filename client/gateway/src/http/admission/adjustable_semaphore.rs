@@ -30,7 +30,7 @@ impl AdjustableSemaphore {
         let limit = self.limit();
         let taken = self
             .taken
-            .fetch_update(Ordering::Acquire, Ordering::Relaxed, |taken| (taken < limit).then_some(taken + 1));
+            .try_update(Ordering::Acquire, Ordering::Relaxed, |taken| (taken < limit).then_some(taken + 1));
         taken.is_ok().then(|| AdjustablePermit(self.clone()))
     }
 

@@ -2,7 +2,7 @@
 
 use crate::store::sql::{EachRow, Row, Sql, Value, unexpected};
 use crate::store::{StoreError, Tenant};
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{CachedStatement, Connection, ToSql, Transaction, TransactionBehavior, params_from_iter};
 
 /// Runs `job` in a transaction. SQLite has one writer at a time, so there are no other locks.
@@ -83,14 +83,15 @@ impl Sql for OpenTransaction<'_> {
 }
 
 impl ToSql for Value<'_> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(match self {
+    fn to_sql(&self, parameter: Assign) -> rusqlite::Result<()> {
+        let value = match self {
             Value::Int(Some(number)) => ValueRef::Integer(*number),
             Value::Text(Some(text)) => ValueRef::Text(text.as_bytes()),
             Value::Decimal(Some(text)) => ValueRef::Text(text.as_bytes()),
             Value::Bytes(bytes) => ValueRef::Blob(bytes),
             Value::Int(None) | Value::Text(None) | Value::Decimal(None) => ValueRef::Null,
-        }))
+        };
+        value.to_sql(parameter)
     }
 }
 

@@ -378,6 +378,7 @@ fn near_replica(call: &Call, image: &Image, tp: TopicPartition, rack: &str) -> O
     near.get(share).and_then(|id| i32::try_from(id.0).ok())
 }
 
+#[expect(clippy::result_large_err, reason = "both variants have the same type")]
 async fn read_one(
     call: &Call,
     image: &Image,

@@ -39,7 +39,7 @@ const ON_THEIR_WAY: u64 = 100;
 /// it.
 pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     if let Err(error) = call.may(Describe, Resource::Cluster) {
-        let message = Some(text(&error.to_string())).filter(|_| call.version >= 2);
+        let message = (call.version >= 2).then(|| text(&error.to_string()));
         return DescribeQuorumResponse::default().with_error_code(code(&error)).with_error_message(message);
     }
     let asks_for_metadata = match request.topics.as_slice() {

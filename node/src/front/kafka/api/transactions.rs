@@ -245,7 +245,7 @@ pub async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest) -> Tx
             let sender = sender(call, id, identity(request.producer_id, request.producer_epoch));
             let member = &*request.member_id;
             let instance = request.group_instance_id.as_deref();
-            let owner = OffsetOwner { member, instance, generation: request.generation_id };
+            let owner = OffsetOwner { member, instance, generation: request.generation_id_or_member_epoch };
             match check_on_time(call, sender, group) {
                 Ok(()) => call.add_transaction_offsets(sender, change, owner, offsets).await.map(drop),
                 late => late,

@@ -84,7 +84,7 @@ async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Rem
         let Some(page) = in_time(peer::exchange(&exchange.image, &exchange.remote, question)).await? else {
             return Ok(queues);
         };
-        let page: QueuesPage = postcard::from_bytes(&page).map_err(|error| invalid(error.to_string()))?;
+        let page: QueuesPage = postcard::from_bytes(&page).map_err(|error| invalid(format!("{error:?}")))?;
         queues.primary_settings = queues.primary_settings.or(page.settings);
         for (group, topic, tp, ShareCopy { position, began_at_ms }) in page.progress {
             if is_wanted(exchange, only, &group)

@@ -185,7 +185,7 @@ async fn exit_if_blocked(is_writing: Arc<AtomicBool>, out: Output) {
     let _ = tokio::time::timeout(WRITE_WITHIN, signals.next()).await;
     if is_writing.load(Ordering::Relaxed) {
         let message = format!("interrupted by {stop} while the reader of the output took no records");
-        Failure::interrupted(message).report(out.json);
+        let _ = Failure::interrupted(message).report(out.json);
         std::process::exit(Exit::Interrupted as i32);
     }
 }

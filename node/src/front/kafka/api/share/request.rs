@@ -1,4 +1,4 @@
-//! Decoding of the requests whose newest version `kafka-protocol` lacks.
+//! Decoding of ShareFetch, ShareAcknowledge and DescribeShareGroupOffsets.
 //!
 //! ```text
 //! group, member, session epoch

@@ -1,4 +1,4 @@
-//! Encoding of the responses whose newest version `kafka-protocol` lacks. Records are not copied.
+//! Encoding of the responses to the requests in [`super::request`]. Unlike `kafka-protocol`, it copies no records.
 //!
 //! ```text
 //! ShareFetch, and without the fields in brackets ShareAcknowledge
