@@ -71,7 +71,8 @@ PYTHON = Ecosystem("python", [
     ["venv/bin/pip", "install", "--quiet", "--disable-pip-version-check", "-r", "requirements.txt"],
 ])
 JAVASCRIPT = Ecosystem("javascript", [["npm", "ci", "--no-audit", "--no-fund", "--loglevel", "error"]])
-JAVA = Ecosystem("java", [["mvn", "--batch-mode", "--quiet", "package"]])
+# Without `clean`, the jars of earlier versions would stay on the class path.
+JAVA = Ecosystem("java", [["mvn", "--batch-mode", "--quiet", "clean", "package"]])
 GO = Ecosystem("go", [["go", "build", "-o", "bin/", "./..."]])
 RUST = Ecosystem("rust", [["cargo", "build", "--release", "--locked", "--target-dir", "target"]])
 KCAT = Ecosystem("kcat", [["./install"]])
