@@ -237,7 +237,7 @@ impl Credentials {
 }
 
 fn secret_header(scheme: &str, value: &str) -> Result<HeaderValue> {
-    let header = HeaderValue::from_str(&format!("{scheme} {}", value.trim()));
+    let header = HeaderValue::from_bytes(format!("{scheme} {}", value.trim()).as_bytes());
     let mut header = header.map_err(|_| Error::invalid("the token contains characters that no token has"))?;
     header.set_sensitive(true);
     Ok(header)

@@ -91,6 +91,9 @@ fn without_empty_timeout(option: clap::Arg) -> clap::Arg {
 /// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB
 /// resident where 30 MB were used.
 fn use_small_pages() {
+    // By default, mimalloc returns only whole huge pages to the system, and only after four seconds.
+    mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 0);
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     #[cfg(target_os = "linux")]
     // SAFETY: a plain system call without pointers. If the kernel does not know it, more memory is used.
     unsafe {

@@ -319,6 +319,10 @@ fn offset(text: &str) -> Option<Offset> {
 
 pub(super) fn with_format(format: &str, text: &str) -> Option<Timestamp> {
     let parsed = strptime(format, text)?;
+    // A fraction after `%s` does not count. The time is part of an event's id, which must stay as it is.
+    if let Some(unix_time) = parsed.timestamp() {
+        return Timestamp::from_second(unix_time.as_second()).ok();
+    }
     if let Ok(timestamp) = parsed.to_timestamp() {
         return Some(timestamp);
     }
@@ -435,6 +439,13 @@ mod tests {
 
     fn time(text: &str) -> Result<String, String> {
         parse(text, &[]).map(|moment| format_time(moment.ms))
+    }
+
+    #[test]
+    fn a_fraction_after_unix_seconds_does_not_change_the_time() {
+        for (text, seconds) in [("1735300000.5", 1_735_300_000), ("-7.5", -7)] {
+            assert_eq!(with_format("%s%.f", text), Timestamp::from_second(seconds).ok(), "{text}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::Codec;
 use crate::BatchError;
 use bytes::{BufMut, BytesMut};
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 
 pub(super) struct Lz4;
 
@@ -18,6 +18,34 @@ impl Codec for Lz4 {
     }
 
     fn reader<'a>(&self, input: &'a [u8], _: usize) -> Result<Box<dyn Read + 'a>, BatchError> {
-        Ok(Box::new(lz4_flex::frame::FrameDecoder::new(input)))
+        Ok(Box::new(UntilEndOfInput(lz4_flex::frame::FrameDecoder::new(input))))
+    }
+}
+
+/// Ends a frame where its input ends. Releases have stored frames without an end mark, and those must stay readable.
+/// The check of a batch's records notices if any of them is cut off.
+struct UntilEndOfInput<R>(R);
+
+impl<R: Read> Read for UntilEndOfInput<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+            read => read,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_without_an_end_mark_is_read_whole() {
+        let mut frame = BytesMut::new();
+        Lz4.compress(None, b"records", &mut frame);
+        let without_mark = frame.strip_suffix(&[0; 4]).unwrap();
+        let mut read = Vec::new();
+        Lz4.reader(without_mark, 100).unwrap().read_to_end(&mut read).unwrap();
+        assert_eq!(read, b"records");
     }
 }
