@@ -321,7 +321,8 @@ pub(super) fn with_format(format: &str, text: &str) -> Option<Timestamp> {
     let parsed = strptime(format, text)?;
     // A fraction after `%s` does not count. The time is part of an event's id, which must stay as it is.
     if let Some(unix_time) = parsed.timestamp() {
-        return Timestamp::from_second(unix_time.as_second()).ok();
+        let seconds = unix_time.as_nanosecond().div_euclid(1_000_000_000);
+        return Timestamp::from_second(i64::try_from(seconds).ok()?).ok();
     }
     if let Ok(timestamp) = parsed.to_timestamp() {
         return Some(timestamp);

@@ -70,7 +70,9 @@ fn wrapper(magic: u8, codec: Compression, attributes: u8, offsets: &[i64]) -> By
     let mut compressed = BytesMut::new();
     codec.compress(None, &inner.concat(), &mut compressed);
     if magic == 0 && codec == Compression::Lz4 {
-        compressed[6] ^= 0x55;
+        // The descriptor's checksum follows the optional size of the content.
+        let has_content_size = compressed[4] & 8 != 0;
+        compressed[if has_content_size { 14 } else { 6 }] ^= 0x55;
     }
     message(magic, codec.id() | attributes, offsets[offsets.len() - 1], 77, &compressed)
 }
