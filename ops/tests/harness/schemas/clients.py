@@ -1,6 +1,6 @@
 """The clients of the schema registry. Their manifests and drivers are in `clients/registry-*`."""
 from .. import clients
-from ..clients import Client, Ecosystem, home
+from ..clients import Client, Ecosystem
 
 PYTHON = Ecosystem("registry-python", clients.PYTHON.steps)
 JAVASCRIPT = Ecosystem("registry-javascript", clients.JAVASCRIPT.steps)
