@@ -68,7 +68,7 @@ pub(crate) struct ConsumeParams {
     isolation: IsolationLevel,
 }
 
-/// The records of transactions that are read.
+/// `committed` (default) returns no records of open or aborted transactions; `uncommitted` returns all.
 #[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum IsolationLevel {

@@ -19,13 +19,13 @@ use utoipa::ToSchema;
 struct SettleRequest {
     partition: i32,
     offset: i64,
-    /// `accept` finishes the job, `reject` makes it a dead letter, and `run` ends its lock, backoff or delay.
     #[schema(inline)]
     action: ActionName,
     /// Text for the dead letter of a rejected job, which keeps 256 bytes of it.
     reason: Option<String>,
 }
 
+/// `accept` finishes the job, `reject` makes it a dead letter, and `run` ends its lock, backoff or delay.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ActionName {

@@ -55,7 +55,7 @@ const MAX_TIME_MS: usize = 5_000;
 /// Bytes that one request reads for a caller with a quota, who pays for them before its next request.
 const QUOTA_BYTES: u64 = 1 << 20;
 
-/// The direction of a search.
+/// The records that a search returns first; `newest` by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Order {
@@ -75,7 +75,6 @@ struct SearchRequest {
     key_decoder: Option<PartDecoder>,
     /// The same for values.
     value_decoder: Option<PartDecoder>,
-    /// Which records come first; `newest` by default.
     #[serde(default)]
     #[schema(inline)]
     order: Order,
@@ -97,7 +96,6 @@ struct SearchRequest {
     time_ms: Option<usize>,
     /// Bytes of records after which no further read begins.
     max_bytes: Option<u64>,
-    /// `committed` (default) returns no records of open or aborted transactions; `uncommitted` returns all.
     #[serde(default)]
     #[schema(inline)]
     isolation: IsolationLevel,
@@ -109,7 +107,6 @@ struct SearchAnswer {
     records: Vec<StoredRecord>,
     /// Whether everything was read. If not, further records may match.
     complete: bool,
-    /// The limit that ended this request.
     #[schema(inline)]
     stopped_by: Stop,
     /// Continues the search; null if it is complete.
