@@ -22,12 +22,6 @@ TOOLS = {
     "kafka-verifiable-consumer": "org.apache.kafka.tools.VerifiableConsumer",
 }
 ASSIGNORS = {"classic": "RangeAssignor", "cooperative": "CooperativeStickyAssignor"}
-# The option for a file with client settings, where it is not `--command-config`.
-SETTINGS = {
-    "kafka-console-producer": "--producer.config", "kafka-verifiable-producer": "--producer.config",
-    "kafka-producer-perf-test": "--producer.config",
-    "kafka-console-consumer": "--consumer.config", "kafka-verifiable-consumer": "--consumer.config",
-}
 
 
 def login():
@@ -52,7 +46,7 @@ LOGIN = login()
 
 def command(tool, *words):
     if LOGIN:
-        words = (*words, SETTINGS.get(tool, "--command-config"), LOGIN)
+        words = (*words, "--command-config", LOGIN)
     return ["java", "-Xmx256m", "-XX:+UseSerialGC", "-cp", CLASSPATH, TOOLS[tool], *map(str, words)]
 
 
