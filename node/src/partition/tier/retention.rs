@@ -118,10 +118,7 @@ impl TierLeader {
         let listing =
             tokio::time::timeout(LISTING_DEADLINE, list).await.map_err(|error| error.to_string())??;
         let mut objects = objects_of(&self.entries(&listing), run, log_start);
-        // The rest of an object that a rewind has cut is of unknown size. Counting too much deletes early.
-        for (_, bytes) in objects.iter_mut().filter(|(name, _)| name.end > run.end) {
-            *bytes = 0;
-        }
+        clear_uncertain_sizes(&mut objects, run.end);
         // The age of a missing object is unknown, so its run can only expire as a whole.
         let is_whole = missing(&objects, run, log_start).is_empty();
         if is_whole { Ok(objects) } else { Err(format!("{path} lacks an object")) }
@@ -218,6 +215,18 @@ impl TierLeader {
     }
 }
 
+/// Sets the size to zero for each object of which only a part counts, because counting too much deletes early.
+/// A rewind may have cut an object, and a replacement may overlap a lost object that has come back.
+fn clear_uncertain_sizes(objects: &mut [(ObjectName, u64)], run_end: Offset) {
+    let mut previous_end = Offset::ZERO;
+    for (name, bytes) in objects {
+        if name.base < previous_end || name.end > run_end {
+            *bytes = 0;
+        }
+        previous_end = name.end;
+    }
+}
+
 fn extent(view: &LeaderView, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
     let age_time_ms = view.retention.age_time_ms(name.age_time_ms, name.max_timestamp_ms);
     Extent { end: name.end.min(run.end), bytes, age_time_ms }
@@ -228,4 +237,23 @@ fn rule(view: &LeaderView) -> String {
     let ms = view.retention.ms.map(|ms| format!("retention.ms={ms}"));
     let bytes = view.retention.bytes.map(|bytes| format!("retention.bytes={bytes}"));
     ms.into_iter().chain(bytes).collect::<Vec<_>>().join(" or ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An object with one byte for each record.
+    fn object(base: i64, end: i64) -> (ObjectName, u64) {
+        let name = ObjectName { base: Offset(base), end: Offset(end), max_timestamp_ms: 0, age_time_ms: 0 };
+        (name, end.abs_diff(base))
+    }
+
+    #[test]
+    fn retention_counts_no_record_twice_and_none_beyond_the_run() {
+        // The second object is a replacement that overlaps both of its neighbours.
+        let mut objects = [object(0, 10), object(5, 15), object(10, 20), object(20, 30), object(30, 40)];
+        clear_uncertain_sizes(&mut objects, Offset(35));
+        assert_eq!(objects.map(|(_, bytes)| bytes), [10, 0, 0, 10, 0]);
+    }
 }
