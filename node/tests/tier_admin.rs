@@ -1,6 +1,7 @@
 //! The administration of tiered topics: enabling, describing, deleting, and recovering their metadata.
 
 use crate::common::tiered::*;
+use crate::link_pull::delete_before;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_bucket::{Entry, PartitionDir};
@@ -127,6 +128,11 @@ fn operators_see_both_sizes_and_the_backlog_of_an_outage() {
         // A lookup by time reads the first object, and is repeated while it fails.
         assert!(timeout(Duration::from_secs(3), side.offset("t", 0, 0)).await.is_err());
         await_problem(side, "reads from the bucket fail", true).await;
+        // No reader waits for deleted records, so the problem ends before its minute is over.
+        delete_before(side, 12).await;
+        sleep(Duration::from_secs(5)).await;
+        let remaining = problems(side).await;
+        assert!(!remaining.contains("reads from the bucket fail"), "{remaining}");
     });
 }
 

@@ -97,7 +97,8 @@ pub(super) fn problems(broker: &Broker) -> Vec<String> {
     });
     let upkeep = first(|report| &report.upkeep_error)
         .map(|what| format!("objects in the bucket cannot be checked, replaced or deleted for {what}"));
-    let reads = broker.context().remote.meters.recent_failure().map(|why| {
+    let image = broker.context().image();
+    let reads = broker.context().remote.meters.recent_failure(&image).map(|why| {
         format!("reads from the bucket fail: {why}. Readers wait until the bucket or the object is repaired")
     });
     uploads.into_iter().chain(damage).chain(upkeep).chain(reads).collect()

@@ -211,7 +211,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
             self.reserve(key, own, bytes).await;
         }
         if let Err(why) = &loaded {
-            self.meters.load_failed(why);
+            self.meters.load_failed(key, why);
         }
         let mut state = self.state.lock();
         let now = Instant::now();

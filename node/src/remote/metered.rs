@@ -1,5 +1,6 @@
 //! Counts the calls to the bucket.
 
+use super::Key;
 use bytes::Bytes;
 use futures::TryFutureExt;
 use parking_lot::Mutex;
@@ -7,7 +8,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_bucket::{Bucket, BucketCall, ListedObject};
+use strandline_metadata::Image;
 use strandline_metrics::Counter;
+use strandline_record::Offset;
 use tokio::time::{Duration, Instant};
 
 /// Names of the calls, in the order of their counters.
@@ -30,19 +33,25 @@ pub struct RemoteMeters {
     pub served_bytes: Counter,
     /// Loads that found an object unreachable, missing or damaged.
     pub failed_loads: Counter,
-    last_failure: Mutex<Option<(Instant, String)>>,
+    last_failure: Mutex<Option<(Instant, Key, String)>>,
     warned_at: Mutex<Option<Instant>>,
 }
 
 impl RemoteMeters {
-    /// The cause of the last failed load, if that was within the last minute.
-    pub fn recent_failure(&self) -> Option<String> {
-        self.last_failure.lock().clone().filter(|(at, _)| at.elapsed() < RECENT).map(|(_, why)| why)
+    /// The cause of the last failed load, if that was within the last minute and its records are still in the log.
+    ///
+    /// A load can outlast its records: the leader deletes objects below the log start without waiting for readers.
+    pub fn recent_failure(&self, image: &Image) -> Option<String> {
+        let (at, (dir, _, _, end), why) = self.last_failure.lock().clone()?;
+        let log = image.remote_log(dir.tp).filter(|log| log.tier == dir.tier)?;
+        let is_listing = end == Offset::ZERO;
+        let is_needed = is_listing || end > log.log_start;
+        (is_needed && at.elapsed() < RECENT).then_some(why)
     }
 
-    pub(super) fn load_failed(&self, why: &str) {
+    pub(super) fn load_failed(&self, key: Key, why: &str) {
         self.failed_loads.inc();
-        *self.last_failure.lock() = Some((Instant::now(), why.to_owned()));
+        *self.last_failure.lock() = Some((Instant::now(), key, why.to_owned()));
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= RECENT) {
             *warned_at = Some(Instant::now());

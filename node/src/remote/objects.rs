@@ -98,7 +98,7 @@ impl RemotePart<'_> {
                 cache.forget(key, Duration::ZERO);
             } else if priority == Priority::Ahead || !cache.forget(key, RETRY) {
                 let why = format!("the object with offset {offset} is missing in {}", self.dir.run(run.name));
-                self.remote.meters.load_failed(&why);
+                self.remote.meters.load_failed(self.key(run, offset, offset.plus(1)), &why);
                 return Err(Miss::Failed(why));
             }
         }
