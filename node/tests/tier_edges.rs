@@ -11,14 +11,17 @@ use std::path::Path;
 use std::time::Duration;
 use strandline_client::{NewTopic, TopicPartition};
 use strandline_kafka::requests::fetch;
+use strandline_metadata::MetadataVersion;
 use strandline_node::config::{ClientAuthentication, Principals};
-use strandline_record::BatchBuilder;
+use strandline_record::{BatchBuilder, TIME_UNKNOWN};
 use strandline_storage::disk::Disk;
+use strandline_testbed::wall_clock_ms;
 use strandline_wire::v1;
 use tokio::time::sleep;
 
 /// Time for many uploads and retention passes.
 const A_WHILE: Duration = Duration::from_secs(3);
+const HOUR_MS: i64 = 3_600_000;
 const ENABLED: (&str, &str) = ("remote.storage.enable", "true");
 
 /// Waits until the problems that `cluster doctor` shows contain a text, or no longer do.
@@ -225,15 +228,75 @@ fn a_rewind_into_a_remote_batch_survives_a_power_loss_between_its_steps() {
     }
 }
 
+/// Gives each node another time, so that no majority agrees on one.
+fn set_clock_wrong(node: &mut Node) {
+    node.clock_ahead_ms = node.config.node_id.0 as i64 * HOUR_MS;
+}
+
+async fn write_at(side: &Side, timestamp_ms: i64) {
+    let mut builder = BatchBuilder::default();
+    builder.append(timestamp_ms, None, Some(b"undated"), &[]);
+    let undated = builder.build();
+    eventually(async || side.try_produce("t", 0, &undated).await).await;
+}
+
 #[test]
-fn uploads_that_wait_for_the_clocks_name_the_cause() {
-    let change = |node: &mut Node| node.clock_ahead_ms = node.config.node_id.0 as i64 * 3_600_000;
+fn records_of_unknown_age_are_uploaded_and_expire_only_after_the_clocks_agree() {
+    const RETENTION: Duration = Duration::from_secs(300);
+    on_tiered_cluster_with(3, set_clock_wrong, async |side, _| {
+        let retention_ms = RETENTION.as_millis().to_string();
+        side.create_topic("t", 1, &[ENABLED, ("retention.ms", &retention_ms)]).await;
+        write_at(side, -1).await;
+        write_at(side, wall_clock_ms() + 1_000 * HOUR_MS).await;
+        side.await_offset("t", 0, LAST_UPLOADED, 1).await;
+
+        // The clocks were ahead, so a time that they had given to the objects would keep them for hours.
+        for node in &mut side.nodes {
+            node.kill();
+            node.clock_ahead_ms = 0;
+            node.start();
+        }
+        sleep(RETENTION).await;
+        assert_eq!(side.offset("t", 0, LOG_START).await, 0);
+        // The nodes doubt the time for a minute after this start.
+        sleep(Duration::from_secs(60)).await;
+        side.await_offset("t", 0, LOG_START, 2).await;
+    });
+}
+
+#[test]
+fn later_uploads_do_not_keep_an_object_that_was_undated() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, &[ENABLED, ("retention.ms", "20000")]).await;
+        side.fill("t", 0, 1).await;
+        sleep(A_WHILE).await;
+        // After a long absence, the node doubts the time for a minute.
+        side.nodes[0].kill();
+        side.nodes[0].clock_ahead_ms = 2 * HOUR_MS;
+        side.nodes[0].tier_sizes.run_objects = 500;
+        side.nodes[0].start();
+        write_at(side, -1).await;
+        side.await_offset("t", 0, LAST_UPLOADED, 1).await;
+        let undated = format!("-n1-{TIME_UNKNOWN}");
+        assert!(bucket.record_paths().iter().any(|path| path.ends_with(&undated)));
+
+        for _ in 0..20 {
+            sleep(Duration::from_secs(5)).await;
+            write_at(side, wall_clock_ms() + 2 * HOUR_MS).await;
+        }
+        assert!(side.offset("t", 0, LOG_START).await >= 2);
+    });
+}
+
+#[test]
+fn uploads_that_wait_for_the_clocks_before_the_upgrade_name_the_cause() {
+    let change = |node: &mut Node| {
+        set_clock_wrong(node);
+        node.metadata_version_max = MetadataVersion::V14;
+    };
     on_tiered_cluster_with(3, change, async |side, _| {
         side.create_topic("t", 1, TIERED).await;
-        let mut builder = BatchBuilder::default();
-        builder.append(-1, None, Some(b"undated"), &[]);
-        let undated = builder.build();
-        eventually(async || side.try_produce("t", 0, &undated).await).await;
+        write_at(side, -1).await;
         await_problem(side, "records without a past timestamp wait", true).await;
     });
 }

@@ -17,8 +17,7 @@ use crate::store::Store;
 use std::sync::atomic::Ordering;
 use strandline_record::Offset;
 
-/// Time of an append whose time is not known, and the present time while that is not known.
-pub const TIME_UNKNOWN: i64 = i64::MAX;
+pub use strandline_record::TIME_UNKNOWN;
 
 /// Returns how long ago something happened. While either time is unknown, it happened just now.
 pub fn age_ms(wall_ms: i64, at_ms: i64) -> i64 {
@@ -88,6 +87,11 @@ impl StoreState {
 }
 
 impl PartitionLog {
+    /// Returns the time that this log's undated appends get if they are dated at `wall_ms`, ms since the Unix epoch.
+    pub fn time_for_undated_ms(&self, wall_ms: i64) -> i64 {
+        self.lock().time_for_undated_ms(wall_ms)
+    }
+
     fn date_from_future(&self, wall_ms: i64) {
         self.lock().date_from_future(wall_ms);
     }
@@ -96,7 +100,7 @@ impl PartitionLog {
 impl LogState {
     /// Sets two kinds of times to the present: unknown times, and times of this process that are in the future.
     pub fn date_from_future(&mut self, wall_ms: i64) {
-        let latest_ms = wall_ms.max(self.restored.newest_ms);
+        let latest_ms = self.time_for_undated_ms(wall_ms);
         for segment in &mut self.segments {
             segment.newest_append_ms = segment.newest_append_ms.min(latest_ms);
             // If this one is too early, the segment is only closed and compacted sooner.
@@ -106,6 +110,10 @@ impl LogState {
         if let Some(append_state) = &mut self.append_state {
             append_state.producers.date_from_future(wall_ms);
         }
+    }
+
+    fn time_for_undated_ms(&self, wall_ms: i64) -> i64 {
+        wall_ms.max(self.restored.newest_ms)
     }
 
     /// Moves the times of this process forward.

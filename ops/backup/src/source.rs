@@ -15,7 +15,7 @@ use strandline_bucket::{
     Bucket, BucketError, BucketLog, Header, ListedObject, ObjectSpan, PartitionDir, StoredObject,
     TopicDescription,
 };
-use strandline_record::{GAP_MAX, Offset, committed_in_log};
+use strandline_record::{GAP_MAX, Offset, TIME_UNKNOWN, committed_in_log};
 use tokio::time::Instant;
 
 /// Blocks of one partition that are requested at the same time.
@@ -137,8 +137,13 @@ impl<'a> Source<'a> {
                 let Ok(header) = self.call(async || object.header().await).await? else { continue };
                 // The number of partitions only grows, whatever the clocks say.
                 let known = (topic.description.partitions, topic.newest_ms);
-                if (header.topic.partitions, span.name.age_time_ms) > known {
-                    (topic.description, topic.newest_ms) = (header.topic, span.name.age_time_ms);
+                let time_ms = match span.name.age_time_ms {
+                    TIME_UNKNOWN => span.name.max_timestamp_ms,
+                    age_time_ms => age_time_ms,
+                };
+                if (header.topic.partitions, time_ms) > known {
+                    topic.description = header.topic;
+                    topic.newest_ms = time_ms;
                 }
                 break;
             }

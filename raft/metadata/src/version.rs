@@ -183,6 +183,8 @@ pub const KEPT_FORMER_MEMBERS_SINCE: MetadataVersion = MetadataVersion::V15;
 pub const SESSIONS_SINCE: MetadataVersion = MetadataVersion::V15;
 /// Roles, and access rules for them.
 pub const ROLES_SINCE: MetadataVersion = MetadataVersion::V15;
+/// Records whose age is unknown are uploaded, and `DateRemote` gives their runs a time later.
+pub const UNDATED_UPLOADS_SINCE: MetadataVersion = MetadataVersion::V15;
 
 impl Default for MetadataVersion {
     fn default() -> Self {

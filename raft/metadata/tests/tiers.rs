@@ -7,7 +7,7 @@ use strandline_metadata::tier::{RemoteLog, Run, TierCommand, TierSettings};
 use strandline_metadata::{
     Command, Election, LinkKind, MetadataVersion, Rejection, Response, TopicSettings, configs, snapshot,
 };
-use strandline_record::{LeaderEpoch, Offset, RunName, TierId};
+use strandline_record::{LeaderEpoch, Offset, RunName, TIME_UNKNOWN, TierId};
 use uuid::Uuid;
 
 const ON: (&str, &str) = ("remote.storage.enable", "true");
@@ -50,6 +50,18 @@ impl World {
             leader_epoch,
             start: Offset(start),
             first,
+        })
+    }
+
+    fn date_remote(&self, end: i64, time_ms: i64) -> Command {
+        let tier = self.remote().tier;
+        let leader_epoch = self.partition().leader_epoch;
+        Command::Tier(TierCommand::DateRemote {
+            tp: self.tp(),
+            tier,
+            leader_epoch,
+            end: Offset(end),
+            time_ms,
         })
     }
 
@@ -209,6 +221,32 @@ fn keys_from_before_the_upgrade_take_effect_when_tiering_is_enabled() {
     assert_eq!(settings(&world), None);
     world.configure(&[ON], &[]);
     assert_eq!(settings(&world), Some(TierSettings { local_retention_ms: Some(5), ..Default::default() }));
+}
+
+#[test]
+fn a_date_applies_once_and_only_to_the_undated_runs_that_its_leader_has_seen() {
+    let mut world = World::with_partition(&[ON]);
+    world.done(world.upload(1, 0, 10));
+    for (number, base, end) in [(2, 10, 20), (3, 20, 30)] {
+        let mut command = world.upload(number, base, end);
+        let Command::Tier(TierCommand::AddRemote { run, .. }) = &mut command else { unreachable!() };
+        run.age_time_ms = TIME_UNKNOWN;
+        world.done(command);
+    }
+    let times = |world: &World| world.remote().runs.iter().map(|run| run.age_time_ms).collect::<Vec<_>>();
+    world.done(world.date_remote(25, 100));
+    assert_eq!(times(&world), [-10, 100, TIME_UNKNOWN]);
+    world.done(world.date_remote(30, 200));
+    assert_eq!(times(&world), [-10, 100, 200]);
+}
+
+#[test]
+fn a_date_keeps_its_encoding() {
+    let command = World::with_partition(&[ON]).date_remote(4, 5);
+    let digits: Vec<_> = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(digits.concat(), "43061000000000000000000000000000000070000802080a");
+    assert_eq!(command.required_version(), MetadataVersion::V15);
+    assert_eq!(Command::decode(&command.encode()), Ok(command));
 }
 
 #[test]

@@ -4,7 +4,6 @@
 use super::Condition;
 use super::common::{StopKind, before_faults, draw_ms, take_down};
 use super::shell::SETTLING;
-use crate::clock::WallClock;
 use crate::faults::bucket::BucketFaults;
 use crate::harness::Harness;
 use crate::history::Tp;
@@ -85,18 +84,9 @@ fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
     await_uploads(harness)
 }
 
-/// Sets all clocks right. Records from the future are not uploaded while no majority of the clocks agrees.
-pub(crate) fn set_clocks(harness: &Harness<'_>) {
-    for id in harness.world.node_ids() {
-        let clock = &harness.world.node(id).machine().clock;
-        let now_us = harness.world.now_us();
-        clock.jump(now_us, WallClock::default().read_ms(now_us) - clock.read_ms(now_us));
-    }
-}
-
-/// Waits until the bucket has all records and no expired ones (I53). The clients must have ended.
+/// Waits until the bucket has all records and no expired ones (I53), whatever the clocks show. The clients
+/// must have ended.
 pub(crate) fn await_uploads(harness: &mut Harness<'_>) -> Result<(), Failure> {
-    set_clocks(harness);
     let bucket = harness.world.bucket().expect("the plan has tiering").clone();
     let until_us = harness.world.now_us() + SETTLING.as_micros() as u64;
     while let Err(left) = i53_tier_bounds::drained(harness.world.views(), &bucket) {

@@ -5,7 +5,6 @@ use super::clients::{ClientKind, SUBSCRIBED};
 use super::operator::LINK;
 use super::{ClusterPair, LOGS, LinkKind};
 use crate::conditions::shell::{SETTLING, all_logs};
-use crate::conditions::tiering::set_clocks;
 use crate::history::Tp;
 use crate::invariants::i28_backup::Log;
 use crate::invariants::i38_moved_records::{ReadLog, check_log};
@@ -134,7 +133,6 @@ impl ClusterPair<'_, '_> {
             })?;
         }
         if let Some(bucket) = self.harness.world.bucket().cloned() {
-            set_clocks(self.harness);
             self.within(SETTLING, i53_tier_bounds::NAME, "uploads and deletions did not end", &|pair| {
                 let views = pair.harness.world.views();
                 Side::BOTH

@@ -34,7 +34,8 @@ pub struct ObjectName {
     pub end: Offset,
     /// The largest timestamp of its batches.
     pub max_timestamp_ms: i64,
-    /// The time from which retention counts its age.
+    /// The time from which retention counts its age. [`TIME_UNKNOWN`](strandline_record::TIME_UNKNOWN) if the
+    /// nodes' clocks were in doubt at its upload; the time of its run applies then.
     pub age_time_ms: i64,
 }
 

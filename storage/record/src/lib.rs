@@ -45,5 +45,5 @@ pub use records::*;
 pub use scan::{RecordScan, ScannedRecord};
 pub use schema_ids::{RecordPart, SchemaId, SchemaIdPolicy};
 pub use settings::*;
-pub use tier::{Extent, RunName, TierId};
+pub use tier::{Extent, RunName, TIME_UNKNOWN, TierId};
 pub use timestamps::visit_timestamps;

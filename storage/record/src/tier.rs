@@ -3,6 +3,10 @@
 use crate::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
+/// Time of an append whose time is not known, and the present time while that is not known. It is beyond all others,
+/// so nothing expires by it.
+pub const TIME_UNKNOWN: i64 = i64::MAX;
+
 /// One period during which a topic is tiered: the Raft index at which it began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TierId(pub u64);

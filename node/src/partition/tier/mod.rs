@@ -25,7 +25,8 @@
 //!    each removal it lists the objects and reads their headers, and it stops at the first damaged range. Followers
 //!    delete nothing by themselves.
 //! 5. Retention and DeleteRecords agree on the log start first. Whole runs and local segments expire without the
-//!    bucket; single objects need a listing.
+//!    bucket; single objects need a listing. Uploads do not wait for clocks that are in doubt: an object whose age is
+//!    unknown is undated, and retention dates its run when the time is known again.
 //! 6. It writes the log start into the bucket. Then it deletes the objects of its own and earlier epochs that end at or
 //!    below that start, and no others. The same listing shows damaged ranges. It lists at the start of a leadership,
 //!    daily, and after a trim.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_bucket::ObjectName;
 use strandline_core::tier::Retention;
 use strandline_metadata::tier::{Run, TierCommand};
-use strandline_record::{Extent, Offset};
+use strandline_record::{Extent, Offset, TIME_UNKNOWN};
 use strandline_storage::RecordSpan;
 
 /// Longest time for which a listing delays the next pass, which may be able to delete whole runs without it.
@@ -66,6 +66,7 @@ impl TierLeader {
         if let Some(start) = wanted.filter(|start| *start > view.remote.log_start) {
             self.trim(start, None).await?;
         }
+        self.date_runs(&view).await?;
         // Whole runs, and then segments, need no bucket.
         let extent = |run: &Run| Extent {
             end: run.end,
@@ -78,6 +79,22 @@ impl TierLeader {
             self.trim_because(start, None, &rule(&view)).await?;
         }
         self.trim_first_run(first).await
+    }
+
+    /// Dates the runs that were uploaded while the clocks were in doubt, as the local log dates its appends.
+    async fn date_runs(&self, view: &LeaderView) -> Result<(), ServeError> {
+        let Some(wall_ms) = view.retention.wall_ms else { return Ok(()) };
+        if !view.remote.runs.iter().any(Run::is_undated) || !self.can_date_runs() {
+            return Ok(());
+        }
+        let command = TierCommand::DateRemote {
+            tp: self.dir.tp,
+            tier: self.dir.tier,
+            leader_epoch: self.epoch,
+            end: view.remote.end(),
+            time_ms: self.partition.log.time_for_undated_ms(wall_ms),
+        };
+        self.partition.agree(command).await
     }
 
     /// Trims the expired objects of the first run, and corrects its agreed size.
@@ -228,7 +245,8 @@ fn clear_uncertain_sizes(objects: &mut [(ObjectName, u64)], run_end: Offset) {
 }
 
 fn extent(view: &LeaderView, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
-    let age_time_ms = view.retention.age_time_ms(name.age_time_ms, name.max_timestamp_ms);
+    let uploaded_ms = if name.age_time_ms == TIME_UNKNOWN { run.age_time_ms } else { name.age_time_ms };
+    let age_time_ms = view.retention.age_time_ms(uploaded_ms, name.max_timestamp_ms);
     Extent { end: name.end.min(run.end), bytes, age_time_ms }
 }
 

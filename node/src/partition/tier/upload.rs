@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_bucket::{ObjectContents, ObjectName, TopicDescription, UploadSizes, encode};
-use strandline_metadata::tier::{Run, TierCommand};
-use strandline_record::{AbortedTransaction, BatchIter, LeaderEpoch, Offset, RunName};
+use strandline_metadata::tier::{Run, TierCommand, UNDATED_UPLOADS_SINCE};
+use strandline_record::{AbortedTransaction, BatchIter, LeaderEpoch, Offset, RunName, TIME_UNKNOWN};
 use strandline_storage::{PartitionLog, ReadError};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,8 +26,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 /// Bytes of the log that are read in one step, unless a batch is larger.
 const READ_BYTES: usize = 512 << 10;
-/// Retention would count the age of these records from their append, whose time is unknown.
-const UNDATED: &str = "records without a past timestamp wait until the nodes' clocks agree; set the clocks";
+/// Below [`UNDATED_UPLOADS_SINCE`], nothing would date an object later, so it would never expire by age.
+const UNDATED: &str = "records without a past timestamp wait until the nodes' clocks agree, and for an hour after a \
+                       jump; run `strandline cluster upgrade` to upload them at once";
 
 /// An object in memory.
 pub(super) struct Object {
@@ -43,11 +44,17 @@ struct OwnRun {
     /// End and number of all objects that may have been put.
     end: Offset,
     objects: u32,
+    /// Whether any of them is undated.
+    is_undated: bool,
 }
 
 impl OwnRun {
     /// Whether the object at `base` may join this run: all its objects were agreed as the `last` run, and it has room.
     fn continues_at(&self, base: Offset, last: Option<&Run>, objects_max: u32) -> bool {
+        // A run ends when it is dated. Its undated objects would otherwise become younger with each upload.
+        if last.is_some_and(|last| last.is_undated() != self.is_undated) {
+            return false;
+        }
         let is_agreed = last.is_some_and(|last| last.name == self.name && last.end == self.end);
         is_agreed && self.end == base && self.objects < objects_max
     }
@@ -134,7 +141,12 @@ impl TierLeader {
         if self.view().is_none() {
             return Ok(false);
         }
-        *own_run = Some(OwnRun { end: run.end, objects: own.objects + run.objects, ..own });
+        *own_run = Some(OwnRun {
+            name: own.name,
+            end: run.end,
+            objects: own.objects + run.objects,
+            is_undated: own.is_undated || run.is_undated(),
+        });
         if !self.put_with_retries(own.name, &objects, after).await? {
             return Ok(false);
         }
@@ -153,7 +165,8 @@ impl TierLeader {
         let mut progress = self.progress.lock();
         let number = progress.run_numbers.end;
         progress.run_numbers.end += 1;
-        OwnRun { name: RunName { epoch: self.epoch, number, base }, end: base, objects: 0 }
+        let name = RunName { epoch: self.epoch, number, base };
+        OwnRun { name, end: base, objects: 0, is_undated: false }
     }
 
     /// Proposes `AddRemote` until its outcome is known, and returns whether it was accepted. The next run may begin
@@ -205,10 +218,18 @@ impl TierLeader {
                     Err(ReadError::Failed(why)) => return Err(why),
                     Err(error) => return Err(partition.read_error(error).to_string()),
                 };
+            if object.name.age_time_ms == TIME_UNKNOWN && !self.can_date_runs() {
+                return Err(UNDATED.to_owned());
+            }
             offsets.start = object.name.end;
             objects.push(object);
         }
         Ok(objects)
+    }
+
+    /// Whether the cluster's metadata version has `DateRemote`.
+    pub(super) fn can_date_runs(&self) -> bool {
+        self.partition.context.image().metadata_version >= UNDATED_UPLOADS_SINCE
     }
 
     pub(super) fn describe_topic(&self) -> Option<TopicDescription> {
@@ -326,13 +347,12 @@ fn read_object(
     let Some(max_timestamp_ms) = headers.map(|(header, _)| header.max_timestamp()).max() else {
         return Ok(None);
     };
-    let age_time_ms = log.age_time_ms(base..end, max_timestamp_ms, wall_ms);
+    let age_time_ms = log.age_time_ms(base..end, max_timestamp_ms, wall_ms).unwrap_or(TIME_UNKNOWN);
     let epochs = log.epochs_in(base..end);
     // The log forgets both below its start.
     if log.log_start() > base {
         return Ok(None);
     }
-    let age_time_ms = age_time_ms.ok_or_else(|| ReadError::Failed(UNDATED.to_owned()))?;
     let contents = ObjectContents { base, end, batches: &batches, epochs: epochs.clone(), aborted, topic };
     let content =
         encode(contents, sizes.block_bytes).map_err(|damage| ReadError::Failed(damage.to_string()))?;
@@ -346,7 +366,7 @@ mod tests {
     #[test]
     fn a_run_continues_only_after_agreed_objects_without_a_gap_and_until_it_is_full() {
         let name = RunName { epoch: LeaderEpoch(1), number: 7, base: Offset(0) };
-        let own = OwnRun { name, end: Offset(20), objects: 2 };
+        let own = OwnRun { name, end: Offset(20), objects: 2, is_undated: false };
         let agreed = Run { name, end: Offset(20), objects: 2, bytes: 2, max_timestamp_ms: 0, age_time_ms: 0 };
         assert!(own.continues_at(Offset(20), Some(&agreed), 3));
         assert!(!own.continues_at(Offset(20), Some(&agreed), 2));
@@ -359,5 +379,10 @@ mod tests {
 
         let another_run = Run { name: RunName { number: 8, ..name }, ..agreed };
         assert!(!own.continues_at(Offset(20), Some(&another_run), 3));
+
+        let own_undated = OwnRun { is_undated: true, ..own };
+        let still_undated = Run { age_time_ms: TIME_UNKNOWN, ..agreed };
+        assert!(own_undated.continues_at(Offset(20), Some(&still_undated), 3));
+        assert!(!own_undated.continues_at(Offset(20), Some(&agreed), 3), "it has been dated");
     }
 }

@@ -5,6 +5,7 @@ use super::{Command, Election};
 use crate::access::ResourceType;
 use crate::links::LinkNote;
 use crate::slow::SlowChange;
+use crate::tier::TierCommand;
 use crate::transactions::EndReason;
 use crate::version::MetadataVersion;
 
@@ -90,6 +91,7 @@ impl Command {
             | Command::AlterShareGroup { .. }
             | Command::SaveShareProgress { .. }
             | Command::ResetShareProgress { .. } => MetadataVersion::V10,
+            Command::Tier(TierCommand::DateRemote { .. }) => MetadataVersion::V15,
             Command::Tier(_) => MetadataVersion::V11,
             Command::ElectCompared { .. } => MetadataVersion::V12,
             Command::SetSlow { change: SlowChange::Demote(_) | SlowChange::Overload(_), .. } => {

@@ -28,6 +28,11 @@ pub(super) fn decide(image: &mut Image, command: &TierCommand, delta: &mut Delta
             log.trim(start, first);
             put(image, tp, log, delta);
         }
+        TierCommand::DateRemote { tp, tier, leader_epoch, end, time_ms } => {
+            let mut log = current(image, tp, tier, leader_epoch)?;
+            log.date(end, time_ms);
+            put(image, tp, log, delta);
+        }
         TierCommand::RewindRemote { tp, tier, leader_epoch, end } => {
             let mut log = current(image, tp, tier, leader_epoch)?;
             let is_late = log.runs.last().is_some_and(|run| run.name.epoch == leader_epoch && run.end > end);

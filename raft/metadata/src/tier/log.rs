@@ -1,7 +1,7 @@
 //! The part of one partition that is in the bucket.
 
 use serde::{Deserialize, Serialize};
-use strandline_record::{LeaderEpoch, Offset, RunName, TierId};
+use strandline_record::{LeaderEpoch, Offset, RunName, TIME_UNKNOWN, TierId};
 
 /// Consecutive objects that one leader wrote into one directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +16,16 @@ pub struct Run {
     pub bytes: u64,
     /// Largest timestamp of a record.
     pub max_timestamp_ms: i64,
-    /// The time from which retention counts the age of the newest object.
+    /// The time from which retention counts the age of the newest object. [`TIME_UNKNOWN`] from the upload of an
+    /// undated object until [`RemoteLog::date`].
     pub age_time_ms: i64,
+}
+
+impl Run {
+    /// Whether the run cannot expire by age yet, because the clocks were in doubt at one of its uploads.
+    pub fn is_undated(&self) -> bool {
+        self.age_time_ms == TIME_UNKNOWN
+    }
 }
 
 /// The agreed log start of a tiered partition, and its records in the bucket.
@@ -106,6 +114,15 @@ impl RemoteLog {
             && (run.name, run.end) == (rest.name, rest.end)
         {
             (run.objects, run.bytes) = (rest.objects, rest.bytes);
+        }
+    }
+
+    /// Lets the undated runs that end at or below `end` age from `time_ms` on, ms since the Unix epoch.
+    pub fn date(&mut self, end: Offset, time_ms: i64) {
+        for run in &mut self.runs {
+            if run.is_undated() && run.end <= end {
+                run.age_time_ms = time_ms;
+            }
         }
     }
 

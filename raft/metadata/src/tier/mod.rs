@@ -22,7 +22,7 @@ use strandline_record::{LeaderEpoch, Offset, TierId, TopicId, TopicPartition};
 use uuid::Uuid;
 
 pub use crate::configs::TierSettings;
-pub use crate::version::TIERS_SINCE;
+pub use crate::version::{TIERS_SINCE, UNDATED_UPLOADS_SINCE};
 pub use log::{RemoteLog, Run};
 
 /// No further topic is tiered while [`Tiers::bytes`] is above this.
@@ -48,8 +48,8 @@ pub struct DeletedTier {
     pub age_ms: u64,
 }
 
-/// A change of [`Tiers`]. The first three are rejected with `StalePartition` unless `tier` and `leader_epoch`
-/// are current, and with `Invalid` for their other conditions. They leave the partition epoch alone.
+/// A change of [`Tiers`]. A command for a partition is rejected with `StalePartition` unless `tier` and
+/// `leader_epoch` are current, and with `Invalid` for its other conditions. It leaves the partition epoch alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TierCommand {
     /// Adds uploaded objects with [`RemoteLog::add`]. A repetition is rejected.
@@ -81,6 +81,15 @@ pub enum TierCommand {
     AgeDeletedTiers { ages: Vec<(TopicId, TierId, u64)> },
     /// Removes a [`DeletedTier`], if it exists, after its objects were deleted.
     ForgetTier { topic: TopicId, tier: TierId },
+    /// Gives the undated runs a time with [`RemoteLog::date`].
+    DateRemote {
+        tp: TopicPartition,
+        tier: TierId,
+        leader_epoch: LeaderEpoch,
+        /// The remote end at `time_ms`, so that a late copy dates no later uploads.
+        end: Offset,
+        time_ms: i64,
+    },
 }
 
 impl Tiers {
