@@ -508,7 +508,10 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Rpc> {
-    postcard::from_bytes(body).map_err(|e| RPCError::Network(NetworkError::new(&e)))
+    postcard::from_bytes(body).map_err(|error| {
+        let cause = std::io::Error::other(format!("the peer's response cannot be decoded: {error:?}"));
+        RPCError::Network(NetworkError::new(&cause))
+    })
 }
 
 fn rpc_error(status: &tonic::Status) -> Rpc {

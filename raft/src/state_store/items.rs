@@ -481,7 +481,7 @@ fn encode_with<F: Serialize + Default + PartialEq>(value: &impl Serialize, added
 }
 
 fn decode_with<T: DeserializeOwned, F: DeserializeOwned + Default>(bytes: &[u8]) -> io::Result<(T, F)> {
-    let (value, added) = postcard::take_from_bytes(bytes).map_err(invalid)?;
+    let (value, added) = postcard::take_from_bytes(bytes).map_err(undecodable)?;
     Ok((value, if added.is_empty() { F::default() } else { decode(added)? }))
 }
 
@@ -498,7 +498,12 @@ fn encode_bucket(image: &Image) -> Option<Vec<u8>> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(bytes).map_err(invalid)
+    postcard::from_bytes(bytes).map_err(undecodable)
+}
+
+/// Uses the `Debug` form of postcard's error, because its `Display` form omits the cause.
+pub(super) fn undecodable(error: impl std::fmt::Debug) -> io::Error {
+    invalid(format!("a stored value cannot be decoded: {error:?}"))
 }
 
 pub(super) fn invalid(what: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -10,7 +10,9 @@
 //! one and applies the later changes, even those of the same batch. So `m` has a checksum of all other items, and a
 //! store that does not match it is unreadable. Earlier builds ignore the checksum, and write `m` without one.
 
-use super::items::{Changes, all_items, encode, invalid, part_key, put, read_item, write_changes};
+use super::items::{
+    Changes, all_items, encode, invalid, part_key, put, read_item, undecodable, write_changes,
+};
 use super::{AppliedPosition, StateStore, StoredState};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -244,7 +246,7 @@ fn has_parts_of_partitions(db: &sled::Db) -> io::Result<bool> {
 /// Reads `m`. It has no checksum if an earlier build wrote it.
 fn read_meta(db: &sled::Db) -> io::Result<Option<(Meta, Option<Checksum>)>> {
     let Some(bytes) = db.get(b"m")? else { return Ok(None) };
-    let (meta, rest): (Meta, _) = postcard::take_from_bytes(&bytes).map_err(invalid)?;
+    let (meta, rest): (Meta, _) = postcard::take_from_bytes(&bytes).map_err(undecodable)?;
     if meta.version != VERSION {
         return Err(invalid(format!("version {}", meta.version)));
     }
