@@ -26,24 +26,40 @@ impl Codec for Lz4 {
     }
 
     fn reader<'a>(&self, input: &'a [u8], _: usize) -> Result<Box<dyn Read + 'a>, BatchError> {
-        Ok(Box::new(FrameReader { frame: input, decoder: FrameDecoder::new(input) }))
+        Ok(Box::new(FrameReader { frame: input, decoder: FrameDecoder::new(input), has_ended: false }))
     }
 }
 
-/// Reads a frame whose end mark may be missing. Releases have accepted and stored such frames, and the decoder refuses
-/// them. The check of a batch's records notices if a whole block is missing.
+/// Also ends a frame at a missing end mark or at an empty block. Releases have accepted and stored such frames, and the
+/// decoder refuses them. The check of a batch's records notices if any of them is left out.
 struct FrameReader<'a> {
     frame: &'a [u8],
     decoder: FrameDecoder<&'a [u8]>,
+    has_ended: bool,
 }
 
 impl Read for FrameReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.has_ended {
+            return Ok(0);
+        }
         match self.decoder.read(buffer) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && lacks_end_mark(self.frame) => Ok(0),
+            Err(error) if is_end(&error, self.frame) => {
+                self.has_ended = true;
+                Ok(0)
+            }
             read => read,
         }
     }
+}
+
+/// Returns whether the decoder has failed at a missing end mark or at an empty block.
+fn is_end(error: &io::Error, frame: &[u8]) -> bool {
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        return lacks_end_mark(frame);
+    }
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(lz4_flex::frame::Error::InvalidBlockInfo))
 }
 
 /// Returns whether a frame ends where the size of a block or the end mark should follow.
@@ -105,6 +121,15 @@ mod tests {
                 assert_eq!(is_read_whole(&frame[..length]), expected, "{length} of {} bytes", frame.len());
             }
         }
+    }
+
+    #[test]
+    fn a_frame_may_end_with_an_empty_block() {
+        let mut frame = encode(FrameInfo::new());
+        frame.truncate(frame.len() - 4);
+        frame.extend(UNCOMPRESSED_BLOCK.to_le_bytes());
+        frame.extend(END_MARK.to_le_bytes());
+        assert!(is_read_whole(&frame));
     }
 
     #[test]
