@@ -7,8 +7,10 @@ use crate::common::wire::batch;
 use crate::link_pull::{FOR_EVER, delete_before, pause};
 use crate::secured::{ADMIN, admin, log_in, set_password};
 use kafka_protocol::error::ResponseError;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
+use strandline_bucket::{Entry, PartitionDir};
 use strandline_client::{NewTopic, TopicPartition};
 use strandline_kafka::requests::fetch;
 use strandline_metadata::MetadataVersion;
@@ -285,6 +287,32 @@ fn later_uploads_do_not_keep_an_object_that_was_undated() {
             write_at(side, wall_clock_ms() + 2 * HOUR_MS).await;
         }
         assert!(side.offset("t", 0, LOG_START).await >= 2);
+    });
+}
+
+#[test]
+fn an_undated_object_does_not_join_the_run_of_dated_ones() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, TIERED).await;
+        side.fill("t", 0, 1).await;
+        side.await_offset("t", 0, LAST_UPLOADED, 0).await;
+        // The node doubts a time before its last append for an hour.
+        sleep(A_WHILE).await;
+        side.nodes[0].kill();
+        side.nodes[0].clock_ahead_ms = -HOUR_MS;
+        side.nodes[0].start();
+        for (offset, timestamp_ms) in [(1, 5), (2, -1), (3, -1)] {
+            write_at(side, timestamp_ms).await;
+            side.await_offset("t", 0, LAST_UPLOADED, offset).await;
+        }
+        let mut runs = BTreeMap::new();
+        for path in bucket.record_paths() {
+            if let Some(Entry::Object(run, name)) = PartitionDir::of(&path).unwrap().parse(&path) {
+                runs.insert(name.base.get(), run);
+            }
+        }
+        assert_ne!(runs[&1], runs[&2]);
+        assert_eq!(runs[&2], runs[&3]);
     });
 }
 

@@ -186,17 +186,21 @@ impl Plan<'_> {
             self.remarks
                 .push(format!("topic {name} also gets {offsets} that the bucket received after the backup"));
         }
-        if let Some(found) = newest.filter(|found| later > 0 || found.newest_ms > created_ms) {
-            self.keep_raised_retention(topic, found);
+        let Some(found) = newest else { return Ok(()) };
+        if later > 0 || found.newest_ms > created_ms {
+            self.keep_raised_retention(topic, &found.description.configs);
+            for configs in &found.undated_configs {
+                self.keep_raised_retention(topic, configs);
+            }
         }
         Ok(())
     }
 
     /// Takes the limits of an object that is newer than the backup, if they keep more.
-    fn keep_raised_retention(&mut self, topic: &mut TopicBackup, found: &BucketTopic) {
+    fn keep_raised_retention(&mut self, topic: &mut TopicBackup, configs: &BTreeMap<String, String>) {
         for key in RETENTION {
             let saved = topic.configs.get(key).or(topic.retention.get(key));
-            let newer = found.description.configs.get(key);
+            let newer = configs.get(key);
             if let Some(newer) = newer.filter(|newer| saved.is_some_and(|saved| keeps_less(saved, newer))) {
                 self.remarks
                     .push(format!("topic {} gets {key}={newer}, which it had after the backup", topic.name));

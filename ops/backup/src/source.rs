@@ -8,14 +8,14 @@ use crate::from_bucket::MissingRange;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 use strandline_bucket::{
     Bucket, BucketError, BucketLog, Header, ListedObject, ObjectSpan, PartitionDir, StoredObject,
     TopicDescription,
 };
-use strandline_record::{GAP_MAX, Offset, TIME_UNKNOWN, committed_in_log};
+use strandline_record::{GAP_MAX, Offset, committed_in_log};
 use tokio::time::Instant;
 
 /// Blocks of one partition that are requested at the same time.
@@ -30,6 +30,8 @@ pub(crate) struct BucketTopic {
     /// From the newest object. The name is empty if no object is readable.
     pub description: TopicDescription,
     pub newest_ms: i64,
+    /// The settings in those last objects of partitions that are undated. Each of them may be the newest.
+    pub undated_configs: BTreeSet<BTreeMap<String, String>>,
     /// Whether the topic was deleted, or its tiering disabled.
     pub has_ended: bool,
     /// The partitions that have a log start or records.
@@ -135,12 +137,13 @@ impl<'a> Source<'a> {
             for span in bucket_log.spans.iter().rev() {
                 let object = self.object(&dir, span);
                 let Ok(header) = self.call(async || object.header().await).await? else { continue };
+                let mut time_ms = span.name.age_time_ms;
+                if span.name.is_undated() {
+                    time_ms = span.name.max_timestamp_ms;
+                    topic.undated_configs.insert(header.topic.configs.clone());
+                }
                 // The number of partitions only grows, whatever the clocks say.
                 let known = (topic.description.partitions, topic.newest_ms);
-                let time_ms = match span.name.age_time_ms {
-                    TIME_UNKNOWN => span.name.max_timestamp_ms,
-                    age_time_ms => age_time_ms,
-                };
                 if (header.topic.partitions, time_ms) > known {
                     topic.description = header.topic;
                     topic.newest_ms = time_ms;

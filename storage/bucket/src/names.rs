@@ -11,7 +11,7 @@
 //! Numbers are decimal, and a negative time has `n` for its sign. Only the spelling that is written here is
 //! parsed, so that an entry always leads back to its path.
 
-use strandline_record::{LeaderEpoch, Offset, RunName, TierId, TopicId, TopicPartition};
+use strandline_record::{LeaderEpoch, Offset, RunName, TIME_UNKNOWN, TierId, TopicId, TopicPartition};
 use uuid::Uuid;
 
 /// Path of the object by which a cluster recognizes its bucket. The id is in the name, so that a late put
@@ -34,9 +34,16 @@ pub struct ObjectName {
     pub end: Offset,
     /// The largest timestamp of its batches.
     pub max_timestamp_ms: i64,
-    /// The time from which retention counts its age. [`TIME_UNKNOWN`](strandline_record::TIME_UNKNOWN) if the
-    /// nodes' clocks were in doubt at its upload; the time of its run applies then.
+    /// The time from which retention counts its age. [`TIME_UNKNOWN`] if the nodes' clocks were in doubt at its
+    /// upload; the time of its run applies then.
     pub age_time_ms: i64,
+}
+
+impl ObjectName {
+    /// Whether the age of its records was unknown at its upload.
+    pub fn is_undated(&self) -> bool {
+        self.age_time_ms == TIME_UNKNOWN
+    }
 }
 
 /// An object in the directory of a partition.

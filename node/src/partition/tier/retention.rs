@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_bucket::ObjectName;
 use strandline_core::tier::Retention;
 use strandline_metadata::tier::{Run, TierCommand};
-use strandline_record::{Extent, Offset, TIME_UNKNOWN};
+use strandline_record::{Extent, Offset};
 use strandline_storage::RecordSpan;
 
 /// Longest time for which a listing delays the next pass, which may be able to delete whole runs without it.
@@ -245,7 +245,7 @@ fn clear_uncertain_sizes(objects: &mut [(ObjectName, u64)], run_end: Offset) {
 }
 
 fn extent(view: &LeaderView, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
-    let uploaded_ms = if name.age_time_ms == TIME_UNKNOWN { run.age_time_ms } else { name.age_time_ms };
+    let uploaded_ms = if name.is_undated() { run.age_time_ms } else { name.age_time_ms };
     let age_time_ms = view.retention.age_time_ms(uploaded_ms, name.max_timestamp_ms);
     Extent { end: name.end.min(run.end), bytes, age_time_ms }
 }

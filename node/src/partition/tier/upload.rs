@@ -2,6 +2,9 @@
 //!
 //! No name ever gets other records: a retry sends the same bytes, and objects that were not agreed end their
 //! run.
+//!
+//! An undated object never joins a run that begins with a dated one. The run would lose its time, and might get an
+//! earlier one from clocks that are behind.
 
 use super::{LeaderView, TierLeader};
 use crate::error::ServeError;
@@ -130,16 +133,20 @@ impl TierLeader {
         let context = &self.partition.context;
         let sizes = context.remote.sizes;
         let began_ms = context.now_ms();
-        let own = match *own_run {
+        let mut own = match *own_run {
             Some(own) if own.continues_at(base, view.remote.runs.last(), sizes.run_objects) => own,
             _ => self.begin_run(base),
         };
         let room = sizes.run_objects - own.objects;
         let objects = self.read_objects(base..view.bound, room, &mut turns).await?;
-        let Some(run) = summary(own.name, &objects) else { return Ok(false) };
+        let Some(mut run) = summary(own.name, &objects) else { return Ok(false) };
         // In another role, the log may have been truncated during the read.
         if self.view().is_none() {
             return Ok(false);
+        }
+        if run.is_undated() && own.objects > 0 && !own.is_undated {
+            own = self.begin_run(base);
+            run.name = own.name;
         }
         *own_run = Some(OwnRun {
             name: own.name,
@@ -218,8 +225,13 @@ impl TierLeader {
                     Err(ReadError::Failed(why)) => return Err(why),
                     Err(error) => return Err(partition.read_error(error).to_string()),
                 };
-            if object.name.age_time_ms == TIME_UNKNOWN && !self.can_date_runs() {
-                return Err(UNDATED.to_owned());
+            if object.name.is_undated() {
+                if objects.first().is_some_and(|first: &Object| !first.name.is_undated()) {
+                    break;
+                }
+                if !self.can_date_runs() {
+                    return Err(UNDATED.to_owned());
+                }
             }
             offsets.start = object.name.end;
             objects.push(object);
