@@ -22,6 +22,8 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Time for which an action waits for its effect while faults go on.
 const FAULTY_WAIT: Duration = Duration::from_secs(8);
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Part of a switch's refusal while the mirror's workers lack results that the primary has.
+const STOP_WORKERS: &str = "while it has members here; stop them";
 /// The topic that an action adds.
 const LATER: &str = "later";
 
@@ -92,16 +94,25 @@ impl ClusterPair<'_, '_> {
         self.recover_and_compare().map(drop)
     }
 
-    /// Repeats `mirror switch` until it succeeds.
+    /// Repeats `mirror switch` until it succeeds. Stops the workers in the mirror if the command asks for that.
     pub(super) fn switch_mirrors(&mut self, to: Side) -> Result<(), Failure> {
-        self.retry_until_success(to, "switch", async |local, remote| {
-            local
-                .admin()
-                .links()
-                .switch_here(&remote.admin().links(), LINK, &[], SWITCH_TIMEOUT)
-                .await
-                .map(drop)
-        })
+        loop {
+            let has_workers = self.has_clients(to, ClientKind::Worker);
+            let has_switched = self.retry_until_success(to, "switch", async move |local, remote| {
+                let remote_links = remote.admin().links();
+                match local.admin().links().switch_here(&remote_links, LINK, &[], SWITCH_TIMEOUT).await {
+                    Ok(_) => Ok(true),
+                    Err(error) if has_workers && error.to_string().contains(STOP_WORKERS) => Ok(false),
+                    Err(error) => Err(error),
+                }
+            })?;
+            if has_switched {
+                return Ok(());
+            }
+            self.note(format_args!("stops the workers in {to}, as the switch advises"));
+            self.describe();
+            self.kill_clients(to, ClientKind::Worker);
+        }
     }
 
     /// Waits until the topics have their final states, at first with faults.

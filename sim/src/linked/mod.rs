@@ -337,10 +337,15 @@ impl ClusterPair<'_, '_> {
         self.kind == LinkKind::Mirror || side == Side::New
     }
 
-    /// Writes the links of both clusters into the trace, for the report of a failure.
+    /// Writes the links and the queues of both clusters into the trace.
     fn describe(&self) {
+        let trace = self.harness.world.trace();
         for side in Side::BOTH {
-            self.harness.world.trace().note("state", format_args!("{side}: {:?}", self.image(side).links));
+            let image = self.image(side);
+            trace.note("state", format_args!("{side}: {:?}", image.links));
+            for ((group, tp), progress) in image.queues.iter() {
+                trace.note("state", format_args!("{side}: {group} in {tp} {progress:?}"));
+            }
         }
     }
 }
