@@ -293,11 +293,10 @@ fn later_uploads_do_not_keep_an_object_that_was_undated() {
 #[test]
 fn an_undated_object_does_not_join_the_run_of_dated_ones() {
     on_tiered_cluster(1, async |side, bucket| {
-        side.create_topic("t", 1, TIERED).await;
+        side.create_topic("t", 1, &[ENABLED, FOR_EVER[0]]).await;
         side.fill("t", 0, 1).await;
-        side.await_offset("t", 0, LAST_UPLOADED, 0).await;
-        // The node doubts a time before its last append for an hour.
         sleep(A_WHILE).await;
+        // The node doubts a time that does not fit the records on its disk.
         side.nodes[0].kill();
         side.nodes[0].clock_ahead_ms = -HOUR_MS;
         side.nodes[0].start();
@@ -305,14 +304,13 @@ fn an_undated_object_does_not_join_the_run_of_dated_ones() {
             write_at(side, timestamp_ms).await;
             side.await_offset("t", 0, LAST_UPLOADED, offset).await;
         }
-        let mut runs = BTreeMap::new();
+        let mut objects = BTreeMap::new();
         for path in bucket.record_paths() {
             if let Some(Entry::Object(run, name)) = PartitionDir::of(&path).unwrap().parse(&path) {
-                runs.insert(name.base.get(), run);
+                objects.insert(name.base.get(), (run.base.get(), name.is_undated()));
             }
         }
-        assert_ne!(runs[&1], runs[&2]);
-        assert_eq!(runs[&2], runs[&3]);
+        assert_eq!([objects[&1], objects[&2], objects[&3]], [(1, false), (2, true), (2, true)]);
     });
 }
 
