@@ -232,13 +232,15 @@ pub fn compaction(data: &[u8]) {
         }
     }
     let remembered = if remembers % 2 == 0 { [].into() } else { [header.base_offset()].into() };
+    // A valid batch may end at the highest offset.
+    let base = header.base_offset().get();
     let rules = Rules {
         keys: &keys,
         aborted: &AbortedBatches::default(),
-        mapped_to: header.base_offset().plus(i64::from(*mapped)),
+        mapped_to: Offset(base.saturating_add(i64::from(*mapped))),
         remembered: &remembered,
         undecided: &[].into(),
-        tombstone_bound: header.base_offset().plus(i64::from(*now) / 2),
+        tombstone_bound: Offset(base.saturating_add(i64::from(*now) / 2)),
         wall_ms: i64::from(*now),
         delete_retention_ms: i64::from(*now),
     };
