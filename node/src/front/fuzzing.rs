@@ -109,6 +109,8 @@ impl<D: FnMut(u8) -> u8> Generator<D> {
 /// yet.
 struct Pieces<'a> {
     rest: &'a [u8],
+    /// The part of the present piece for which the reader has had no room yet.
+    unread: &'a [u8],
 }
 
 impl AsyncRead for Pieces<'_> {
@@ -117,15 +119,17 @@ impl AsyncRead for Pieces<'_> {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Some((&length, rest)) = self.rest.split_first() else { return Poll::Ready(Ok(())) };
-        self.rest = rest;
-        if length == 0 {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+        if self.unread.is_empty() {
+            let Some((&length, rest)) = self.rest.split_first() else { return Poll::Ready(Ok(())) };
+            (self.unread, self.rest) = rest.split_at(usize::from(length).min(rest.len()));
+            if length == 0 {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
         }
-        let (piece, rest) = rest.split_at(usize::from(length).min(rest.len()).min(into.remaining()));
-        self.rest = rest;
-        into.put_slice(piece);
+        let (read, unread) = self.unread.split_at(self.unread.len().min(into.remaining()));
+        self.unread = unread;
+        into.put_slice(read);
         Poll::Ready(Ok(()))
     }
 }
@@ -150,7 +154,8 @@ pub fn kafka_frames(data: &[u8]) {
     const LIMIT: usize = 300;
     let all = joined(data);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers");
-    let mut frames = Frames::new(Pieces { rest: data }, LIMIT, Budget::new(64 << 10, Default::default()));
+    let mut frames =
+        Frames::new(Pieces { rest: data, unread: &[] }, LIMIT, Budget::new(64 << 10, Default::default()));
     let mut rest = &all[..];
     runtime.block_on(async {
         loop {
