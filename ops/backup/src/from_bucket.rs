@@ -212,8 +212,10 @@ async fn find(
         let mut message =
             format!("the bucket has several topics {}:", same[0].description.name.escape_debug());
         for topic in same {
-            let time = jiff::Timestamp::from_millisecond(topic.newest_ms).unwrap_or_default();
-            message += &format!("\n  {}  {} bytes, until {time:.0}", topic.path, topic.bytes());
+            message += &format!("\n  {}  {} bytes", topic.path, topic.bytes());
+            if let Some(Ok(time)) = topic.newest_ms.map(jiff::Timestamp::from_millisecond) {
+                message += &format!(", until {time:.0}");
+            }
         }
         return Err(Failure::new(Cause::Usage, message).hint(
             "nothing was restored; give --topic one of these directories, or its first part for all \

@@ -10,7 +10,7 @@
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
 use crate::retention::keeps_less;
-use crate::source::{BucketTopic, Source};
+use crate::source::{BucketTopic, Source, Upload};
 use crate::{RETENTION, count};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -91,7 +91,7 @@ pub(crate) async fn with_bucket<'a>(
         let newest =
             own.into_iter().max_by_key(|found| found.partitions.values().next().map(|(dir, _)| dir.tier));
         if newest.is_some() || topic.id.is_some() || topic.in_bucket {
-            plan.add_topic(source, topic, newest, manifest.created_ms).await?;
+            plan.add_topic(source, topic, newest).await?;
         }
     }
     Ok(plan)
@@ -111,7 +111,6 @@ impl Plan<'_> {
         source: Source<'_>,
         topic: &mut TopicBackup,
         newest: Option<&BucketTopic>,
-        created_ms: i64,
     ) -> Result<(), Failure> {
         let name = topic.name.clone();
         let by_name = topic.id.is_none();
@@ -124,6 +123,12 @@ impl Plan<'_> {
             }));
             let partitions = topic.partitions.len().max(found.partition_count());
             topic.partitions.resize(partitions, PartitionBackup::default());
+            for (number, upload) in &found.last_uploads {
+                let saved = topic.partitions.get(*number as usize);
+                if saved.is_some_and(|saved| is_after(upload, saved)) {
+                    self.keep_raised_retention(topic, &upload.configs);
+                }
+            }
         }
         let mut expired = 0;
         let mut later = 0;
@@ -186,13 +191,6 @@ impl Plan<'_> {
             self.remarks
                 .push(format!("topic {name} also gets {offsets} that the bucket received after the backup"));
         }
-        let Some(found) = newest else { return Ok(()) };
-        if later > 0 || found.newest_ms > created_ms {
-            self.keep_raised_retention(topic, &found.description.configs);
-            for configs in &found.undated_configs {
-                self.keep_raised_retention(topic, configs);
-            }
-        }
         Ok(())
     }
 
@@ -217,6 +215,15 @@ impl BucketRange {
             all.filter(|it| it.name.base.get().max(offsets.start) < it.end.get().min(offsets.end)).collect();
         BucketRange { dir, bucket_log: BucketLog { start: bucket_log.start, spans }, offsets }
     }
+}
+
+/// Returns whether an object was uploaded after the backup of its partition. The times of its records cannot tell.
+fn is_after(upload: &Upload, saved: &PartitionBackup) -> bool {
+    let saved_end = saved.remote.as_ref().map_or(saved.end, |remote| remote.end);
+    let saved_run = saved.last_run().map(|(dir, run)| (dir.tier, run));
+    // After a rewind, or in another period of tiering, a later run can end at a lower offset.
+    let is_later_run = saved_run.is_some_and(|saved_run| (upload.dir.tier, upload.span.run) > saved_run);
+    is_later_run || upload.span.end.get() > saved_end
 }
 
 fn start_of(bucket_log: &BucketLog) -> i64 {

@@ -8,7 +8,7 @@ use crate::from_bucket::MissingRange;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_bucket::{
@@ -27,15 +27,23 @@ const PARTITIONS_MAX: u32 = 1_000_000;
 #[derive(Default)]
 pub(crate) struct BucketTopic {
     pub path: String,
-    /// From the newest object. The name is empty if no object is readable.
+    /// From the object with the newest records. The name is empty if no object is readable.
     pub description: TopicDescription,
-    pub newest_ms: i64,
-    /// The settings in those last objects of partitions that are undated. Each of them may be the newest.
-    pub undated_configs: BTreeSet<BTreeMap<String, String>>,
+    /// The time of these records, unless their object is undated.
+    pub newest_ms: Option<i64>,
+    /// The last readable object of each partition.
+    pub last_uploads: BTreeMap<u32, Upload>,
     /// Whether the topic was deleted, or its tiering disabled.
     pub has_ended: bool,
     /// The partitions that have a log start or records.
     pub partitions: BTreeMap<u32, (PartitionDir, BucketLog)>,
+}
+
+/// An object, and the settings that its topic had when it was uploaded.
+pub(crate) struct Upload {
+    pub dir: PartitionDir,
+    pub span: ObjectSpan,
+    pub configs: BTreeMap<String, String>,
 }
 
 impl BucketTopic {
@@ -130,6 +138,7 @@ impl<'a> Source<'a> {
         let mut topic = BucketTopic { path, ..BucketTopic::default() };
         for path in self.directories(&topic.path).await? {
             let Some(dir) = PartitionDir::of(&path) else { continue };
+            let number = dir.tp.partition.get() as u32;
             let listing = self.list(&dir).await?;
             let ended = dir.ended();
             topic.has_ended |= listing.iter().any(|listed| listed.path == ended);
@@ -137,11 +146,9 @@ impl<'a> Source<'a> {
             for span in bucket_log.spans.iter().rev() {
                 let object = self.object(&dir, span);
                 let Ok(header) = self.call(async || object.header().await).await? else { continue };
-                let mut time_ms = span.name.age_time_ms;
-                if span.name.is_undated() {
-                    time_ms = span.name.max_timestamp_ms;
-                    topic.undated_configs.insert(header.topic.configs.clone());
-                }
+                let upload = Upload { dir, span: *span, configs: header.topic.configs.clone() };
+                topic.last_uploads.insert(number, upload);
+                let time_ms = (!span.name.is_undated()).then_some(span.name.age_time_ms);
                 // The number of partitions only grows, whatever the clocks say.
                 let known = (topic.description.partitions, topic.newest_ms);
                 if (header.topic.partitions, time_ms) > known {
@@ -151,7 +158,7 @@ impl<'a> Source<'a> {
                 break;
             }
             if bucket_log != BucketLog::default() {
-                topic.partitions.insert(dir.tp.partition.get() as u32, (dir, bucket_log));
+                topic.partitions.insert(number, (dir, bucket_log));
             }
             if !topic.description.name.is_empty() && !wants(&topic) {
                 break;

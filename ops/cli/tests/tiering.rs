@@ -78,6 +78,15 @@ impl Source {
     fn restore<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
         [&["cluster", "restore", "--from-bucket", self.bucket.as_str()][..], more].concat()
     }
+
+    /// Restores a backup with the bucket, and checks that `t` gets this `retention.bytes` in place of the backup's.
+    async fn expect_raised_retention(&self, backup: &str, limit: &str) {
+        let target = SingleNode::start(&[]);
+        let report = target.cli.json(&self.restore(&[backup])).to_string();
+        let topic = client(&target.cli).admin().describe_topic("t").await.unwrap();
+        assert_eq!(topic.configs["retention.bytes"], limit);
+        assert_says(&report, &[&format!("retention.bytes={limit}, which it had after the backup")]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -307,6 +316,42 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     std::fs::remove_file(first).unwrap();
     cli.refuses(&source.restore(&[&late]), "", 8, &["lacks the offsets 0 to 0"]);
     expect("b c ", "3000000").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_finds_a_raised_retention_in_a_later_upload_of_the_backups_own_records() {
+    let source = Source::start().await;
+    let cli = source.dev.cli();
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=1000000"]);
+    source.upload("a", 1).await;
+    cli.ok(&["topic", "alter", "t", "--config=remote.log.copy.disable=true", "--unset=local.retention.ms"]);
+    cli.produce_ok(&["t", "--partition", "0"], "b\n");
+    let backup = source.dev.dir.path().join("backup").display().to_string();
+    assert_eq!(cli.json(&["cluster", "backup", &backup])["records"], 2);
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=2000000", "--unset=remote.log.copy.disable"]);
+    wait_for("the upload", || partitions(&cli, "t")[0]["tier"]["remote_end_offset"] == 2);
+
+    source.expect_raised_retention(&backup, "2000000").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undated_object_from_before_a_backup_does_not_decide_the_retention() {
+    let source = Source::start().await;
+    let cli = source.dev.cli();
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=3000000"]);
+    let in_the_year_2200 = 7_258_118_400_000;
+    let file = source.upload("a", in_the_year_2200).await;
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=1000000"]);
+    let backup = source.dev.dir.path().join("backup").display().to_string();
+    cli.ok(&["cluster", "backup", &backup]);
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=2000000"]);
+    cli.produce_ok(&["t", "--partition", "1"], "b\n");
+    wait_for("the upload", || partitions(&cli, "t")[1]["tier"]["remote_end_offset"] == 1);
+    // As if the clocks had been in doubt at the first upload.
+    let (without_time, _) = file.to_str().unwrap().rsplit_once('-').unwrap();
+    std::fs::rename(&file, format!("{without_time}-{}", i64::MAX)).unwrap();
+
+    source.expect_raised_retention(&backup, "2000000").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
