@@ -35,8 +35,10 @@ impl Site {
         let sign_on_flags = sign_on.flags(&format!("{DASHBOARD}/login/callback"));
         let claim_names = format!("--sasl-oauthbearer-groups-claim-name={CLAIM_NAMES}");
         let open = format!("--allow-everyone-if-no-acl-found={is_open}");
-        let flags: Vec<&str> =
+        let mut flags: Vec<&str> =
             sign_on_flags.iter().chain([&claim_names, &open]).map(String::as_str).collect();
+        // A Kafka connection idles while the other entrances are judged, however long that takes.
+        flags.push("--connections-max-idle-ms=3600000");
         let cluster = tokens::start(&issuer, &flags);
         let gateway = cluster.gateway();
         let admin = cluster.client("admin", ADMIN_PASSWORD).connect().await.expect("it logs in").admin();
