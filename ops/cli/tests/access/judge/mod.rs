@@ -168,7 +168,14 @@ async fn an_http_consumer_has_the_roles_of_each_poll() {
     site.change_roles(&payments(), &Roles::new()).await;
     for (address, path) in polls {
         wait_within("the deleted role to count", REVOKED_WITHIN, || {
-            http::request(&address, "GET", &path, &[&member], "").status == 403
+            let response = http::request(&address, "GET", &path, &[&member], "");
+            // If the node refuses while the gateway still remembers the permission, the consumer is removed.
+            let is_removed = response.body.contains("the roles with which it joined have changed");
+            response.status == 403 || is_removed
+        });
+        wait_within("the refusal of a new consumer", REVOKED_WITHIN, || {
+            let body = r#"{"topics":["t"]}"#;
+            http::request(&address, "POST", "/v1/groups/again/consumers", &[&member], body).status == 403
         });
     }
 }
