@@ -25,6 +25,7 @@ AVRO = {
     "id": uuid.UUID(ID), "price": Decimal("19.99"), "receipt": b"\x00\x7f\xff", "status": "PAID", "paid": PAID, "note": None,
     "details": {
         "balance": Decimal("-12345678901234567890.123456789012345678"),
+        "account": uuid.UUID("00112233-4455-6677-8899-aabbccddeeff"),
         "due": datetime.date(2026, 2, 28),
         "opens": datetime.time(8, 30, 0, 123000),
         "closes": datetime.time(17, 45, 0, 123456),
@@ -35,7 +36,6 @@ AVRO = {
         "term": datetime.timedelta(days=32, milliseconds=3),
         # fastavro has no Python types for these, and returns what is stored. The rate is 10825 with the scale 4.
         "rate": b"\x04\x2a\x49\x08",
-        "account": bytes.fromhex("00112233445566778899aabbccddeeff"),
         "signed": NANOS,
         "filed": NANOS,
     },
