@@ -7,7 +7,8 @@ use super::caller::{Observation, Secret};
 use crate::access::SecuredNode;
 use crate::common::GUARD;
 use bytes::Bytes;
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, MetadataRequest};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, DescribeConfigsRequest, MetadataRequest};
 use kafka_protocol::protocol::Request;
 use std::fmt::Debug;
 use strandline_kafka::requests::{create_topic, metadata_of};
@@ -17,6 +18,8 @@ use strandline_record::{BatchBuilder, Compression};
 
 /// Error codes of refused permissions on topics, groups, the cluster and transactional ids.
 const DENIED: [i16; 4] = [29, 30, 31, 53];
+/// The type of a group in DescribeConfigs.
+const GROUP_RESOURCE: i8 = 32;
 
 pub struct Wire {
     connection: Connection,
@@ -68,12 +71,23 @@ impl Wire {
     }
 
     pub async fn send(&mut self, key: ApiKey) -> Observation {
+        let is_withheld = key == ApiKey::DescribeConfigs && !self.gets_group_settings().await;
         let (codes, _) = each_request::try_request(self, key).await;
         if key == ApiKey::Metadata {
             self.ask(12, &MetadataRequest::default().with_topics(None)).await;
         }
-        let is_served = !codes.iter().any(|code| DENIED.contains(code));
+        let is_served = !is_withheld && !codes.iter().any(|code| DENIED.contains(code));
         Observation::new(is_served, format!("{codes:?}"), &self.response)
+    }
+
+    /// A caller who may read the cluster's settings, but not a group's, gets an empty list and no error.
+    async fn gets_group_settings(&mut self) -> bool {
+        let group = DescribeConfigsResource::default()
+            .with_resource_type(GROUP_RESOURCE)
+            .with_resource_name("a-group".into())
+            .with_configuration_keys(None);
+        let response = self.ask(4, &DescribeConfigsRequest::default().with_resources(vec![group])).await;
+        !response.results[0].configs.is_empty()
     }
 
     async fn ask<Q: Request<Response: Debug>>(&mut self, version: i16, request: &Q) -> Q::Response {
