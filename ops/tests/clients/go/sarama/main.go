@@ -78,14 +78,18 @@ func produce(r driver.Request) (driver.Answer, error) {
 		return nil, err
 	}
 	pace, both := driver.NewPace(r.Rate), sync.WaitGroup{}
+	var unsettled sync.WaitGroup
+	unsettled.Add(r.Count)
 	both.Go(func() {
 		for message := range producer.Successes() {
 			pace.Acknowledged(message.Metadata.(time.Time), nil)
+			unsettled.Done()
 		}
 	})
 	both.Go(func() {
 		for failure := range producer.Errors() {
 			pace.Acknowledged(failure.Msg.Metadata.(time.Time), failure.Err)
+			unsettled.Done()
 		}
 	})
 	for n := range r.Count {
@@ -93,6 +97,8 @@ func produce(r driver.Request) (driver.Answer, error) {
 		key, value := driver.Record(r.Tag, n)
 		producer.Input() <- &sarama.ProducerMessage{Topic: r.Topic, Key: sarama.ByteEncoder(key), Value: sarama.ByteEncoder(value), Metadata: time.Now()}
 	}
+	// An idempotent producer that is closing fails the batches that it would retry, such as after a change of the leader.
+	unsettled.Wait()
 	producer.AsyncClose()
 	both.Wait()
 	return pace.Answer(r.Count), nil
