@@ -105,6 +105,7 @@ struct Request {
 
 enum Reply {
     Json(u16, Value),
+    Huge,
     Redirect(String),
     Silence,
     Close,
@@ -259,9 +260,7 @@ impl State {
         match self.fault {
             Fault::Down => return Reply::Close,
             Fault::Silent(faulty) if faulty == path => return Reply::Silence,
-            Fault::Huge(faulty) if faulty == path => {
-                return Reply::Json(200, json!({"padding": "x".repeat(8 << 20)}));
-            }
+            Fault::Huge(faulty) if faulty == path => return Reply::Huge,
             Fault::Status(faulty, status) if faulty == path => {
                 let quoted = format!("{request:?}");
                 return Reply::Json(status, json!({"error": quoted, "error_description": quoted}));
@@ -396,8 +395,11 @@ fn accept(listener: &TcpListener, state: &Arc<Mutex<State>>) {
 fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
     let request = read_request(stream)?;
     let reply = state.lock().unwrap().reply(&request);
+    let json_header = "content-type: application/json".to_owned();
     let (status, header, body) = match reply {
-        Reply::Json(status, body) => (status, "content-type: application/json".to_owned(), body.to_string()),
+        Reply::Json(status, body) => (status, json_header, body.to_string()),
+        // On a busy machine, an unoptimized serializer would need longer for this than a node waits.
+        Reply::Huge => (200, json_header, format!(r#"{{"padding":"{}"}}"#, "x".repeat(8 << 20))),
         Reply::Redirect(url) => (302, format!("location: {url}"), String::new()),
         // Until the client gives up.
         Reply::Silence => return stream.read_to_end(&mut Vec::new()).map(drop),
