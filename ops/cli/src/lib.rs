@@ -9,6 +9,7 @@
     reason = "the command line is the outside world: it opens files and reads clocks"
 )]
 
+mod allocator_options;
 mod cli;
 mod client_settings;
 mod command_tips;
@@ -40,7 +41,7 @@ use strandline_node::env::spawn;
 
 /// Runs the command that the arguments of the process name.
 pub fn run() -> ExitCode {
-    use_small_pages();
+    allocator_options::use_small_pages();
     let words: Vec<OsString> = std::env::args_os().collect();
     let cli = match parse(&words).map_err(node_flags::with_safe_advice) {
         Ok(cli) => cli,
@@ -86,17 +87,4 @@ fn without_empty_timeout(option: clap::Arg) -> clap::Arg {
     let value = option.get_env().and_then(std::env::var_os);
     let is_empty = value.is_some_and(|value| value.is_empty());
     if option.get_id() == "timeout" && is_empty { option.env(None) } else { option }
-}
-
-/// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB
-/// resident where 30 MB were used.
-fn use_small_pages() {
-    // By default, mimalloc returns only whole huge pages to the system, and only after four seconds.
-    mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 0);
-    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
-    #[cfg(target_os = "linux")]
-    // SAFETY: a plain system call without pointers. If the kernel does not know it, more memory is used.
-    unsafe {
-        libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
-    }
 }

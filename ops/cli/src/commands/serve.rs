@@ -1,5 +1,6 @@
 //! `strandline serve`: runs one node.
 
+use crate::allocator_options::ImmediatePurge;
 use crate::exit::{Exit, Failure};
 use crate::gateway_host::{OwnNode, client_with, extensions, gateway_config};
 use crate::https;
@@ -98,7 +99,9 @@ async fn run_node(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
     let env = Arc::new(RealEnv::new().with_version(crate::version::VERSION).with_log(logging::change_level));
+    let during_recovery = ImmediatePurge::begin();
     let started = |node: Inspect| {
+        drop(during_recovery);
         on_start(node);
         tell_systemd(NotifyState::Ready);
     };
