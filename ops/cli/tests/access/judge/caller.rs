@@ -49,15 +49,17 @@ pub struct Observation {
     pub status: String,
     /// The listed objects whose names are in the response.
     pub shown: Names,
+    /// The listed objects after which a failed command has named files. How many it creates before it stops is a matter
+    /// of timing, so two callers with equal permissions can differ in these.
+    pub leftovers: Names,
     /// The beginning of the response, for a report.
     pub excerpt: String,
 }
 
 impl Observation {
     pub fn new(is_served: bool, status: String, response: &str) -> Observation {
-        let listed = LISTED_TOPICS.into_iter().chain(LISTED_GROUPS).chain(LISTED_SUBJECTS);
-        let shown = listed.filter(|name| response.contains(name)).collect();
-        Observation { is_served, status, shown, excerpt: response.chars().take(200).collect() }
+        let excerpt = response.chars().take(200).collect();
+        Observation { is_served, status, shown: listed_in(response), leftovers: Names::new(), excerpt }
     }
 
     pub fn is_like(&self, other: &Observation) -> bool {
@@ -218,8 +220,15 @@ impl<'a> Caller<'a> {
         };
         let output =
             command.args(words).current_dir(&directory).stdin(Stdio::null()).output().expect("it runs");
-        let response = String::from_utf8_lossy(&output.stdout).into_owned() + &read_files(directory.path());
+        let mut files = Files::default();
+        files.read(directory.path());
+        let response = String::from_utf8_lossy(&output.stdout).into_owned() + &files.contents;
         let mut observation = Observation::new(output.status.success(), output.status.to_string(), &response);
+        if observation.is_served {
+            observation.shown.extend(listed_in(&files.paths));
+        } else {
+            observation.leftovers = listed_in(&files.paths);
+        }
         observation.excerpt = String::from_utf8_lossy(&output.stderr).into_owned();
         observation
     }
@@ -231,17 +240,31 @@ fn has_whole_event(response: &str) -> bool {
         && body.split_once("data:").is_some_and(|(_, data)| data.contains("\n\n"))
 }
 
-/// Returns the names and contents of all files below a directory.
-fn read_files(directory: &Path) -> String {
-    let mut text = String::new();
-    for entry in std::fs::read_dir(directory).expect("a directory") {
-        let path = entry.expect("a file").path();
-        text.push_str(&path.to_string_lossy());
-        if path.is_dir() {
-            text.push_str(&read_files(&path));
-        } else {
-            text.push_str(&String::from_utf8_lossy(&std::fs::read(&path).expect("it is readable")));
+/// Returns the listed objects whose names are in a text.
+fn listed_in(text: &str) -> Names {
+    let listed = LISTED_TOPICS.into_iter().chain(LISTED_GROUPS).chain(LISTED_SUBJECTS);
+    listed.filter(|name| text.contains(name)).collect()
+}
+
+/// The files that a command has written.
+#[derive(Default)]
+struct Files {
+    paths: String,
+    contents: String,
+}
+
+impl Files {
+    /// Adds all files below a directory.
+    fn read(&mut self, directory: &Path) {
+        for entry in std::fs::read_dir(directory).expect("a directory") {
+            let path = entry.expect("a file").path();
+            self.paths.push_str(&path.to_string_lossy());
+            if path.is_dir() {
+                self.read(&path);
+            } else {
+                let bytes = std::fs::read(&path).expect("it is readable");
+                self.contents.push_str(&String::from_utf8_lossy(&bytes));
+            }
         }
     }
-    text
 }

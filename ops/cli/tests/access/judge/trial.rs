@@ -175,6 +175,9 @@ impl Case<'_, '_> {
         if let Some(expected) = self.contradiction(&request.expectation, &found) {
             broken.push((Rule::LikeModel, expected));
         }
+        if !found.leftovers.is_subset(&self.visible("topic")) {
+            broken.push((Rule::LikeModel, format!("the model lists {:?}", self.visible("topic"))));
+        }
         if let Some(former) = &mut self.former {
             let of_former = former.send(entrance, call).await;
             if found.has_more_than(&of_former) {
@@ -197,7 +200,7 @@ impl Case<'_, '_> {
     /// Judges a request of a session without a role.
     async fn judge_refusal(&mut self, entrance: Entrance, request: &Request, verdict: &mut Verdict) {
         let found = self.person.send_without_login(entrance, &request.call).await;
-        if found.is_served || !found.shown.is_empty() {
+        if found.is_served || !found.shown.is_empty() || !found.leftovers.is_empty() {
             verdict.findings.push(self.finding(
                 Rule::SessionNeedsRole,
                 entrance,
