@@ -1,6 +1,9 @@
 """The page of results hides no failure. From `ops/tests`: `python3 -m unittest harness.test_report`."""
+import tempfile
 import unittest
+from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from . import pauses, report
 from .steps import STEPS
@@ -30,6 +33,16 @@ class Page(unittest.TestCase):
         self.assertIn("(13 written again)", report.page(found))
         self.assertNotIn("4.8 s", report.page(found))
         self.assertIn("| sarama | 2 000 | 4.8 s |  |  |", pauses.table(found, []))
+
+    def test_the_stored_results_give_the_page_that_a_run_has_written(self) -> None:
+        found = results()
+        cells = {"version": {"sarama": "1"}, "register": {"sarama": "ok"}, "evolve": {"sarama": "ok"}}
+        found["registry"] = {"when": "2027-01-01", "cells": cells, "shared": {}}
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.enterContext(mock.patch.multiple(report, PAGE=folder / "RESULTS.md", CELLS=folder / "results.json"))
+        self.enterContext(mock.patch.object(pauses, "write"))
+        report.save(found)
+        self.assertEqual(report.PAGE.read_text(), report.page(report.load()))
 
     def test_the_published_page_is_made_from_the_stored_results(self) -> None:
         self.assertEqual(report.PAGE.read_text(), report.page(report.load()))
